@@ -23,7 +23,7 @@ pub(crate) fn unquote(quoted: &[u8]) -> Option<Vec<u8>> {
 
 /// Reads an escape after its backslash. Returns the text after it.
 fn unescape<'a>(text: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
-    let (&letter, rest) = text.split_first()?;
+    let (&letter, mut rest) = text.split_first()?;
     let plain = match letter {
         b'a' => 0x07,
         b'b' => 0x08,
@@ -33,38 +33,27 @@ fn unescape<'a>(text: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
         b't' => b'\t',
         b'v' => 0x0b,
         b'\\' | b'"' => letter,
-        b'x' => return number(rest, 2, 16, |value| push_byte(bytes, value)),
+        b'x' => take_number(&mut rest, 2, 16)?.try_into().ok()?,
         b'u' | b'U' => {
             let digits = if letter == b'u' { 4 } else { 8 };
-            return number(rest, digits, 16, |value| {
-                let character = char::from_u32(value)?;
-                bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
-                Some(())
-            });
+            let character = char::from_u32(take_number(&mut rest, digits, 16)?)?;
+            bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+            return Some(rest);
         }
-        b'0'..=b'7' => return number(text, 3, 8, |value| push_byte(bytes, value)),
+        b'0'..=b'7' => {
+            rest = text;
+            take_number(&mut rest, 3, 8)?.try_into().ok()?
+        }
         _ => return None,
     };
     bytes.push(plain);
     Some(rest)
 }
 
-fn push_byte(bytes: &mut Vec<u8>, value: u32) -> Option<()> {
-    bytes.push(u8::try_from(value).ok()?);
-    Some(())
-}
-
-fn number(
-    text: &[u8],
-    digits: usize,
-    radix: u32,
-    take: impl FnOnce(u32) -> Option<()>,
-) -> Option<&[u8]> {
-    let (number, rest) = text.split_at_checked(digits)?;
-    let number = std::str::from_utf8(number).ok()?;
-    number.bytes().all(|byte| byte.is_ascii_hexdigit()).then_some(())?;
-    take(u32::from_str_radix(number, radix).ok()?)?;
-    Some(rest)
+/// Removes a number of exactly `digits` digits from the start of `text`.
+fn take_number(text: &mut &[u8], digits: usize, radix: u32) -> Option<u32> {
+    let mut digits = text.split_off(..digits)?.iter();
+    digits.try_fold(0, |number, &digit| Some(number * radix + char::from(digit).to_digit(radix)?))
 }
 
 /// Reads a number as `strconv.ParseInt` does, with the same error texts.

@@ -60,13 +60,11 @@ pub(crate) fn with_environment(command: Command, variables: &BTreeMap<String, St
 /// The `ETCDCTL_*` variables.
 pub(crate) fn environment() -> BTreeMap<String, String> {
     std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, lossy(value))))
+        .filter_map(|(name, value)| {
+            Some((name.into_string().ok()?, value.to_string_lossy().into()))
+        })
         .filter(|(name, _)| name.starts_with(PREFIX))
         .collect()
-}
-
-fn lossy(value: OsString) -> String {
-    value.to_string_lossy().into_owned()
 }
 
 fn variable_of(arg: &Arg) -> Option<String> {

@@ -54,7 +54,7 @@ impl Client {
     }
 
     /// Gets the URLs of all members from the first that responds.
-    pub(crate) fn sync(&mut self) -> Result<(), Failure> {
+    fn sync(&mut self) -> Result<(), Failure> {
         let members = self.members().map_err(|failure| failure.code(2))?;
         let urls: Vec<String> =
             members.iter().flat_map(|member| member.client_urls.clone()).collect();
@@ -67,18 +67,12 @@ impl Client {
             return Err(Failure::with_code(4, " client: no endpoints available"));
         }
         // Given endpoints stay first: the user prefers them.
-        let mut endpoints: Vec<String> = self
-            .endpoints
-            .iter()
-            .filter(|endpoint| urls.iter().any(|url| same(url, endpoint)))
-            .cloned()
-            .collect();
+        self.endpoints.retain(|endpoint| urls.iter().any(|url| same(url, endpoint)));
         for url in urls {
-            if !endpoints.iter().any(|endpoint| same(&url, endpoint)) {
-                endpoints.push(url);
+            if !self.endpoints.iter().any(|endpoint| same(&url, endpoint)) {
+                self.endpoints.push(url);
             }
         }
-        self.endpoints = endpoints;
         Ok(())
     }
 
@@ -88,10 +82,14 @@ impl Client {
     }
 
     pub(crate) fn members(&self) -> Result<Vec<Member>, Failure> {
-        let answer = self.send(&HttpRequest::new("GET", "/v2/members"))?;
-        expect(&answer, &[200])?;
-        let members = json(&answer)?;
+        let members = json(&self.call(&HttpRequest::new("GET", "/v2/members"), &[200])?)?;
         Ok(members["members"].as_array().into_iter().flatten().map(Member::read).collect())
+    }
+
+    /// Sends a request. Fails with the server's error unless the response has one of `statuses`.
+    pub(crate) fn call(&self, request: &HttpRequest, statuses: &[u16]) -> Result<Answer, Failure> {
+        let answer = self.send(request)?;
+        if statuses.contains(&answer.status) { Ok(answer) } else { Err(refusal(&answer)) }
     }
 
     /// Sends a request within the command's timeout.
@@ -123,14 +121,12 @@ impl Client {
                 Ok(answer) if answer.status / 100 != 5 || request.method != "GET" => {
                     return Ok(answer);
                 }
-                Ok(answer) => reasons.push(format!(
-                    "client: etcd member {endpoint} {}",
-                    if matches!(answer.status, 500 | 503) {
-                        "has no leader".to_owned()
-                    } else {
-                        format!("returned status {}", answer.status)
-                    }
-                )),
+                Ok(Answer { status: 500 | 503, .. }) => {
+                    reasons.push(format!("client: etcd member {endpoint} has no leader"));
+                }
+                Ok(Answer { status, .. }) => {
+                    reasons.push(format!("client: etcd member {endpoint} returned status {status}"))
+                }
                 Err(error @ Error::Broken(_)) if request.method != "GET" => {
                     return Err(Failure::with_code(
                         4,
@@ -187,11 +183,6 @@ pub(crate) fn json(answer: &Answer) -> Result<Value, Failure> {
             " client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint",
         )
     })
-}
-
-/// Fails with the server's error unless the status is one of `statuses`.
-pub(crate) fn expect(answer: &Answer, statuses: &[u16]) -> Result<(), Failure> {
-    if statuses.contains(&answer.status) { Ok(()) } else { Err(refusal(answer)) }
 }
 
 /// The failure for an error response that is not in the error format of the keys API.

@@ -82,9 +82,7 @@ impl Global {
     /// Endpoints from DNS, or else from the flags.
     pub(super) fn endpoints(&self) -> Result<Vec<String>, Failure> {
         match self.discovery() {
-            Some(discovery) => {
-                discovery.endpoints().map_err(|reason| Failure::with_code(1, reason))
-            }
+            Some(discovery) => discovery.endpoints().map_err(Failure::error),
             None => Ok(self.given_endpoints()),
         }
     }
@@ -119,13 +117,13 @@ impl Global {
             domain: self.discovery().and_then(|discovery| discovery.required_name()),
             ..TlsFlags::default()
         };
-        flags.load(HTTP_1).map_err(|error| Failure::with_code(1, error))
+        flags.load(HTTP_1).map_err(Failure::error)
     }
 
     pub(super) fn credentials(&self) -> Result<Credentials, Failure> {
         let variable = || std::env::var("ETCDCTL_USERNAME").unwrap_or_default().into();
         let user = if self.username.is_empty() { variable() } else { self.username.clone() };
-        let ask = || prompt::password("Password: ").map_err(|failure| failure.code(1));
+        let ask = || prompt::password("Password: ");
         Credentials::of_user(&user, &Secret::default(), ask)
     }
 }
@@ -144,5 +142,5 @@ pub(super) fn plainly(prefix: &str) -> impl Fn(Failure) -> Failure {
 /// The failure for wrong arguments, with exit code 1.
 pub(super) fn wrong(text: &str) -> Failure {
     // etcdctl prints two spaces after the colon.
-    Failure::with_code(1, format!(" {text}"))
+    Failure::error(format!(" {text}"))
 }

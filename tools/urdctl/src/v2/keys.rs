@@ -244,12 +244,8 @@ fn print_removed(global: &Global, response: &Response) -> Result<(), Failure> {
 }
 
 fn body(value: Option<String>, ttl: i64) -> Vec<(&'static str, String)> {
-    let mut pairs: Vec<(&str, String)> = Vec::new();
-    if ttl > 0 {
-        pairs.push(("ttl", ttl.to_string()));
-    }
-    pairs.extend(value.map(|value| ("value", value)));
-    pairs
+    let ttl = (ttl > 0).then(|| ("ttl", ttl.to_string()));
+    ttl.into_iter().chain(value.map(|value| ("value", value))).collect()
 }
 
 fn write(

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use urd_tools::http::{self, HttpRequest};
 
-use super::client::{Client, Member, expect, json as json_of, json_request};
+use super::client::{Client, Member, json as json_of, json_request};
 use super::global::{Global, plain_error, plainly};
 use crate::failure::Failure;
 use crate::go;
@@ -90,18 +90,14 @@ fn list(global: &Global) -> Result<(), Failure> {
 }
 
 fn leader(client: &Client) -> Result<String, Failure> {
-    let response = client.send(&HttpRequest::new("GET", "/v2/members/leader"))?;
-    expect(&response, &[200])?;
+    let response = client.call(&HttpRequest::new("GET", "/v2/members/leader"), &[200])?;
     Ok(Member::read(&json_of(&response)?).id)
 }
 
 fn add(global: &Global, name: &str, url: &str) -> Result<(), Failure> {
     let client = Client::synced(global)?;
     let added = json_request("POST", "/v2/members", &json!({ "peerURLs": [url] }));
-    let added = client.send(&added).and_then(|response| {
-        expect(&response, &[201])?;
-        json_of(&response)
-    });
+    let added = client.call(&added, &[201]).and_then(|response| json_of(&response));
     let id = Member::read(&added.map_err(plainly(""))?).id;
     print(format!("Added member named {name} with ID {id} to cluster\n"))?;
     let members = client.members().map_err(plainly(""))?;
@@ -132,8 +128,8 @@ fn remove(global: &Global, id: &str) -> Result<(), Failure> {
             "Couldn't find a member in the cluster with an ID of {id}."
         )));
     }
-    let removed = client.send(&HttpRequest::new("DELETE", &format!("/v2/members/{id}")));
-    let removed = removed.and_then(|response| expect(&response, &[204, 410]));
+    let request = HttpRequest::new("DELETE", &format!("/v2/members/{id}"));
+    let removed = client.call(&request, &[204, 410]);
     removed.map_err(plainly(&format!("Received an error trying to remove member {id}: ")))?;
     print(format!("Removed member {id} from cluster\n"))
 }
@@ -141,9 +137,8 @@ fn remove(global: &Global, id: &str) -> Result<(), Failure> {
 fn update(global: &Global, id: &str, urls: &str) -> Result<(), Failure> {
     let urls: Vec<&str> = urls.split(',').collect();
     let path = format!("/v2/members/{}", http::escape_path(id));
-    let client = Client::synced(global)?;
-    let updated = client.send(&json_request("PUT", &path, &json!({ "peerURLs": urls })));
-    updated.and_then(|response| expect(&response, &[204])).map_err(plainly(""))?;
+    let request = json_request("PUT", &path, &json!({ "peerURLs": urls }));
+    Client::synced(global)?.call(&request, &[204]).map_err(plainly(""))?;
     print(format!("Updated member with ID {id} in cluster\n"))
 }
 

@@ -7,7 +7,7 @@ use urd_tools::http::{HttpRequest, escape_path};
 use super::client::{Client, strings};
 use super::global::{Global, plain_error};
 use super::keys::canonical;
-use super::users::ask;
+use super::users::{ask, list};
 use crate::failure::Failure;
 use crate::options::{NoArguments, RoleName, one};
 use crate::output::print;
@@ -62,13 +62,7 @@ pub(crate) fn run(global: &Global, command: &RoleCommand) -> Result<(), Failure>
                 permitted("write")
             ))
         }
-        RoleCommand::List(none) => {
-            none.check(|| plain_error("No arguments accepted"))?;
-            let roles = ask(&Client::synced(global)?, "GET", "/v2/auth/roles", None)?;
-            let roles = roles["roles"].as_array().into_iter().flatten();
-            let names = roles.filter_map(|role| role["role"].as_str());
-            print(names.map(|name| format!("{name}\n")).collect::<String>())
-        }
+        RoleCommand::List(none) => list(global, none, "role"),
         RoleCommand::Remove(role) => {
             let name = name_of(role)?;
             ask(&Client::synced(global)?, "DELETE", &path_of(name), None)?;

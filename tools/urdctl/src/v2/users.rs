@@ -1,10 +1,10 @@
 //! `user add`, `get`, `list`, `remove`, `grant`, `revoke` and `passwd`, and `auth enable` and `disable`.
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use urd_tools::http::{HttpRequest, escape_path};
 
-use super::client::{Client, expect, json as json_of, json_request};
+use super::client::{Client, json as json_of, json_request};
 use super::global::{Global, plain_error, plainly};
 use crate::failure::Failure;
 use crate::options::{NoArguments, one};
@@ -20,38 +20,32 @@ pub(crate) enum UserCommand {
         words: Vec<String>,
     },
     /// Print a user's roles
-    Get {
-        #[arg(value_name = "NAME")]
-        words: Vec<String>,
-    },
+    Get(UserName),
     /// List all users
     List(NoArguments),
     /// Remove a user
-    Remove {
-        #[arg(value_name = "NAME")]
-        words: Vec<String>,
-    },
+    Remove(UserName),
     /// Grant roles to a user
-    Grant {
-        #[arg(value_name = "NAME")]
-        words: Vec<String>,
-        /// The roles, separated by commas or each with its own flag
-        #[arg(long, value_delimiter = ',')]
-        roles: Vec<String>,
-    },
+    Grant(UserRoles),
     /// Revoke roles from a user
-    Revoke {
-        #[arg(value_name = "NAME")]
-        words: Vec<String>,
-        /// The roles, separated by commas or each with its own flag
-        #[arg(long, value_delimiter = ',')]
-        roles: Vec<String>,
-    },
+    Revoke(UserRoles),
     /// Change a user's password
-    Passwd {
-        #[arg(value_name = "NAME")]
-        words: Vec<String>,
-    },
+    Passwd(UserName),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UserName {
+    #[arg(value_name = "NAME")]
+    words: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UserRoles {
+    #[arg(value_name = "NAME")]
+    words: Vec<String>,
+    /// The roles, separated by commas or each with its own flag
+    #[arg(long, value_delimiter = ',')]
+    roles: Vec<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -83,11 +77,19 @@ pub(crate) fn ask(
         Some(document) => json_request(method, path, document),
         None => HttpRequest::new(method, path),
     };
-    let asked = client.send(&request).and_then(|response| {
-        expect(&response, &[200, 201])?;
+    let asked = client.call(&request, &[200, 201]).and_then(|response| {
         if response.body.is_empty() { Ok(Value::Null) } else { json_of(&response) }
     });
     asked.map_err(plainly(""))
+}
+
+/// Prints the names of all users or all roles. `kind` is `user` or `role`.
+pub(crate) fn list(global: &Global, none: &NoArguments, kind: &str) -> Result<(), Failure> {
+    none.check(|| plain_error("No arguments accepted"))?;
+    let document = ask(&Client::synced(global)?, "GET", &format!("/v2/auth/{kind}s"), None)?;
+    let all = document[format!("{kind}s")].as_array().into_iter().flatten();
+    let names = all.filter_map(|one| one[kind].as_str());
+    print(names.map(|name| format!("{name}\n")).collect::<String>())
 }
 
 fn path_of(name: &str) -> String {
@@ -111,22 +113,16 @@ pub(crate) fn run(global: &Global, command: &UserCommand) -> Result<(), Failure>
             ask(&client, "PUT", &path_of(name), Some(&user))?;
             print(format!("User {name} created\n"))
         }
-        UserCommand::Get { words } => get(global, name_of(words)?),
-        UserCommand::List(none) => {
-            none.check(|| plain_error("No arguments accepted"))?;
-            let users = ask(&Client::synced(global)?, "GET", "/v2/auth/users", None)?;
-            let users = users["users"].as_array().into_iter().flatten();
-            let names = users.filter_map(|user| user["user"].as_str());
-            print(names.map(|name| format!("{name}\n")).collect::<String>())
-        }
-        UserCommand::Remove { words } => {
+        UserCommand::Get(UserName { words }) => get(global, name_of(words)?),
+        UserCommand::List(none) => list(global, none, "user"),
+        UserCommand::Remove(UserName { words }) => {
             let name = name_of(words)?;
             ask(&Client::synced(global)?, "DELETE", &path_of(name), None)?;
             print(format!("User {name} removed\n"))
         }
-        UserCommand::Grant { words, roles } => change_roles(global, words, "grant", roles),
-        UserCommand::Revoke { words, roles } => change_roles(global, words, "revoke", roles),
-        UserCommand::Passwd { words } => {
+        UserCommand::Grant(args) => change_roles(global, args, "grant"),
+        UserCommand::Revoke(args) => change_roles(global, args, "revoke"),
+        UserCommand::Passwd(UserName { words }) => {
             let name = name_of(words)?;
             let client = Client::synced(global)?;
             let user = json!({ "user": name, "password": new_password()?, "roles": null });
@@ -151,12 +147,8 @@ fn get(global: &Global, name: &str) -> Result<(), Failure> {
     print(format!("User: {}\nRoles: {roles}\n", user["user"].as_str().unwrap_or_default()))
 }
 
-fn change_roles(
-    global: &Global,
-    words: &[String],
-    verb: &str,
-    roles: &[String],
-) -> Result<(), Failure> {
+fn change_roles(global: &Global, args: &UserRoles, verb: &str) -> Result<(), Failure> {
+    let UserRoles { words, roles } = args;
     if roles.is_empty() {
         return Err(plain_error("No roles specified; please use `--roles`"));
     }

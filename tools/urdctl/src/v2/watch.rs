@@ -10,9 +10,8 @@ use super::global::{Global, wrong};
 use super::keys::{key_of, path_of};
 use super::node::Response;
 use crate::failure::Failure;
-use crate::go;
 use crate::output::print;
-use crate::process::{self, Ended};
+use crate::{go, process};
 
 #[derive(Debug, Args)]
 #[command(override_usage = "urdctl watch [options] <key>")]
@@ -128,9 +127,8 @@ pub(crate) fn exec_watch(global: &Global, args: ExecWatchArgs) -> Result<(), Fai
         let words = program.clone();
         // In a thread, so that the next change does not wait for the program.
         std::thread::spawn(move || {
-            let ended = process::run(&words, &variables);
-            if matches!(ended, Ended::NotStarted(_)) {
-                eprintln!("Error:  {}", ended.reason(&words));
+            if let Err(failure) = process::run(&words, &variables) {
+                eprintln!("Error:  {failure}");
                 std::process::exit(1);
             }
         });
@@ -140,8 +138,8 @@ pub(crate) fn exec_watch(global: &Global, args: ExecWatchArgs) -> Result<(), Fai
 /// Makes Ctrl-C end the process with exit code 0.
 fn end_on_interrupt() -> Result<(), Failure> {
     let signals = signal_hook::iterator::Signals::new([signal_hook::consts::SIGINT]);
-    let mut signals = signals
-        .map_err(|error| Failure::with_code(1, format!(" cannot wait for signals: {error}")))?;
+    let mut signals =
+        signals.map_err(|error| Failure::error(format!(" cannot wait for signals: {error}")))?;
     std::thread::spawn(move || {
         if signals.forever().next().is_some() {
             std::process::exit(0);

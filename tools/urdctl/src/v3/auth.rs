@@ -62,7 +62,7 @@ pub(crate) async fn run(global: &Global, command: AuthCommand) -> Result<(), Fai
                 "Authentication Status: {}\nAuthRevision: {}\n",
                 status.enabled, status.auth_revision
             );
-            printer.show(&status, Some(text), None)
+            printer.show(&status, text, None)
         }
     }
 }

@@ -46,7 +46,7 @@ pub(crate) async fn run(global: &Global, command: CheckCommand) -> Result<(), Fa
 
 async fn perf(global: &Global, args: PerfArgs) -> Result<(), Failure> {
     let sizes = [(150, 50), (1000, 200), (8000, 500), (15000, 1000)];
-    let (rate, clients) = sizes.get(size_of(&args.load)?).copied().unwrap_or_default();
+    let (rate, clients) = size_of(&args.load, sizes)?;
     let client = Client::new(global)?;
     expect_empty(&client, &args.prefix).await?;
     let load = Load {
@@ -68,27 +68,17 @@ async fn perf(global: &Global, args: PerfArgs) -> Result<(), Failure> {
 
 fn judge(outcome: &Outcome, rate: u32) -> Result<(), Failure> {
     let mut passed = outcome.print_errors()?;
-    let throughput = outcome.rate();
-    if throughput / f64::from(rate) <= 0.9 {
-        passed = false;
-        print(format!("FAIL: Throughput too low: {} writes/s\n", throughput as u64 + 1))?;
-    } else {
-        print(format!("PASS: Throughput is {} writes/s\n", throughput as u64 + 1))?;
-    }
-    let slowest = outcome.slowest();
-    if slowest > 0.5 {
-        passed = false;
-        print(format!("Slowest request took too long: {slowest:.6}s\n"))?;
-    } else {
-        print(format!("PASS: Slowest request took {slowest:.6}s\n"))?;
-    }
-    let deviation = outcome.standard_deviation();
-    if deviation > 0.1 {
-        passed = false;
-        print(format!("Stddev too high: {deviation:.6}s\n"))?;
-    } else {
-        print(format!("PASS: Stddev is {deviation:.6}s\n"))?;
-    }
+    let mut report = |fails: bool, bad: &str, good: &str, value: String| {
+        passed &= !fails;
+        print(format!("{} {value}\n", if fails { bad } else { good }))
+    };
+    let is_slow = outcome.rate() / f64::from(rate) <= 0.9;
+    let throughput = format!("{} writes/s", outcome.rate() as u64 + 1);
+    report(is_slow, "FAIL: Throughput too low:", "PASS: Throughput is", throughput)?;
+    let (slowest, deviation) = (outcome.slowest(), outcome.standard_deviation());
+    let took = format!("{slowest:.6}s");
+    report(slowest > 0.5, "Slowest request took too long:", "PASS: Slowest request took", took)?;
+    report(deviation > 0.1, "Stddev too high:", "PASS: Stddev is", format!("{deviation:.6}s"))?;
     print(if passed { "PASS\n" } else { "FAIL\n" })?;
     if passed { Ok(()) } else { Err(Failure::silent(1)) }
 }

@@ -29,7 +29,7 @@ pub(crate) struct DatascaleArgs {
 
 pub(crate) async fn run(global: &Global, args: DatascaleArgs) -> Result<(), Failure> {
     let sizes = [(10_000, 50), (100_000, 200), (1_000_000, 500), (3_000_000, 1000)];
-    let (count, clients) = sizes.get(size_of(&args.load)?).copied().unwrap_or_default();
+    let (count, clients) = size_of(&args.load, sizes)?;
     let client = Client::new(global)?;
     expect_empty(&client, &args.prefix).await?;
     let endpoint = client.endpoints().first().cloned().unwrap_or_default();

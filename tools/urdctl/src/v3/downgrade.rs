@@ -39,7 +39,7 @@ pub(crate) async fn run(global: &Global, command: DowngradeCommand) -> Result<()
     let request = pb::DowngradeRequest { action: action.into(), version };
     let response = Client::new(global)?.call(&DOWNGRADE, &request).await?;
     let text = format!("Downgrade {verb} success, cluster version {}\n", response.version);
-    printer.show(&response, Some(text), None)
+    printer.show(&response, text, None)
 }
 
 fn version_of(words: &[String]) -> Result<String, Failure> {

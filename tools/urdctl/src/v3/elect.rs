@@ -3,20 +3,19 @@
 use std::ffi::OsString;
 use std::rc::Rc;
 
-use bytes::Bytes;
 use clap::Args;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use urd_proto::mvccpb::KeyValue;
 use urd_proto::mvccpb::event::EventType;
-use urd_tools::keys::prefix_end;
 
 use super::client::Client;
 use super::global::Global;
 use super::interrupts::Interrupts;
+use super::kv::Span;
 use super::methods::RANGE;
 use super::print::Printer;
-use super::queue::{hold_first_place, prefix_of};
+use super::queue::{hold_first_place, keys_of};
 use super::watching::Watching;
 use super::words::bytes_of;
 use crate::failure::Failure;
@@ -66,21 +65,19 @@ pub(crate) async fn run(global: &Global, args: ElectArgs) -> Result<(), Failure>
 
 /// Prints the leader and each of its proposals.
 async fn observe(client: &Rc<Client>, printer: Printer, name: &[u8]) -> Result<(), Failure> {
-    let prefix = prefix_of(name);
+    let queue = keys_of(name);
     loop {
         let oldest = pb::RangeRequest {
-            key: prefix.clone(),
-            range_end: prefix_end(&prefix),
             limit: 1,
             sort_order: SortOrder::Ascend.into(),
             sort_target: SortTarget::Create.into(),
-            ..Default::default()
+            ..queue.range()
         };
         let mut response = client.call(&RANGE, &oldest).await?;
         let revision = response.header.unwrap_or_default().revision;
         let leader = match response.kvs.pop() {
             Some(leader) => leader,
-            None => first_put(client, &prefix, revision + 1).await?,
+            None => first_put(client, &queue, revision + 1).await?,
         };
         let shown = |leader: &KeyValue| pb::RangeResponse {
             header: response.header,
@@ -107,14 +104,8 @@ async fn observe(client: &Rc<Client>, printer: Printer, name: &[u8]) -> Result<(
 }
 
 /// Waits for the first candidate.
-async fn first_put(client: &Rc<Client>, prefix: &Bytes, from: i64) -> Result<KeyValue, Failure> {
-    let request = pb::WatchCreateRequest {
-        key: prefix.clone(),
-        range_end: prefix_end(prefix),
-        start_revision: from,
-        ..Default::default()
-    };
-    let mut watching = Watching::new(Rc::clone(client), request);
+async fn first_put(client: &Rc<Client>, queue: &Span, from: i64) -> Result<KeyValue, Failure> {
+    let mut watching = Watching::new(Rc::clone(client), queue.watch(from));
     loop {
         let response = watching.next_events().await?;
         let put = response.events.into_iter().find(|event| event.r#type() == EventType::Put);

@@ -72,7 +72,7 @@ async fn health(global: &Global, client: Client, endpoints: Vec<String>) -> Resu
     }
     let mut healths = Vec::new();
     for task in asked {
-        healths.push(task.await.map_err(|error| Failure::error(format!("{error}")))?);
+        healths.push(task.await.map_err(Failure::error)?);
     }
     global.printer()?.health(&healths)?;
     if healths.iter().any(|health| health.error.is_some()) {

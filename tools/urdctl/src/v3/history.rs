@@ -56,12 +56,7 @@ pub(crate) async fn run(global: &Global, args: HistoryArgs) -> Result<(), Failur
     let (span, client) = (Span::of_key(args.word, args.prefix)?, Rc::new(Client::new(global)?));
     let last = span.revision(&client).await?.min(args.to_revision.unwrap_or(i64::MAX));
     let (mut first, mut may_skip) = (args.from_revision.unwrap_or(1), args.from_revision.is_none());
-    let watch = |start_revision| {
-        let (key, range_end) = (span.key.clone(), span.end.clone());
-        let request =
-            pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
-        Watching::new(Rc::clone(&client), request)
-    };
+    let watch = |revision| Watching::new(Rc::clone(&client), span.watch(revision));
     let mut watching = watch(first);
     while first <= last {
         let mut response = next(&mut watching).await?;

@@ -183,12 +183,33 @@ pub(super) struct Span {
 }
 
 impl Span {
+    /// All keys that begin with `prefix`, which may be empty.
+    pub(super) fn of_prefix(prefix: Bytes) -> Span {
+        let end = prefix_end(&prefix);
+        Span { key: if prefix.is_empty() { Bytes::from_static(b"\0") } else { prefix }, end }
+    }
+
     /// One key, or with `is_prefix` all keys that begin with it.
     pub(super) fn of_key(key: OsString, is_prefix: bool) -> Result<Span, Failure> {
         if key.is_empty() && !is_prefix {
             return Err(Failure::bad_arguments("the key is empty: add --prefix for all keys"));
         }
         span(vec![key], is_prefix, false)
+    }
+
+    /// A request that reads all keys of the span.
+    pub(super) fn range(&self) -> pb::RangeRequest {
+        pb::RangeRequest {
+            key: self.key.clone(),
+            range_end: self.end.clone(),
+            ..Default::default()
+        }
+    }
+
+    /// A request that watches all keys of the span.
+    pub(super) fn watch(&self, start_revision: i64) -> pb::WatchCreateRequest {
+        let (key, range_end) = (self.key.clone(), self.end.clone());
+        pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() }
     }
 
     /// The cluster's newest revision. It needs only the permission to read the first key.
@@ -207,12 +228,10 @@ fn span(words: Vec<OsString>, prefix: bool, from_key: bool) -> Result<Span, Fail
             "too many arguments, only accept one argument when `--prefix` or `--from-key` is set",
         ));
     }
-    let all = Bytes::from_static(b"\0");
     Ok(match end {
         Some(end) => Span { key, end },
-        None if key.is_empty() && (prefix || from_key) => Span { key: all.clone(), end: all },
-        None if prefix => Span { end: prefix_end(&key), key },
-        None if from_key => Span { key, end: all },
+        None if prefix || (from_key && key.is_empty()) => Span::of_prefix(key),
+        None if from_key => Span { key, end: Bytes::from_static(b"\0") },
         None => Span { key, end: Bytes::new() },
     })
 }

@@ -93,7 +93,8 @@ async fn revoke(global: &Global, words: &[String]) -> Result<(), Failure> {
     let id = lease_of(words, "lease revoke command needs 1 argument")?;
     let printer = global.printer()?;
     let revoked = Client::new(global)?.call(&LEASE_REVOKE, &pb::LeaseRevokeRequest { id }).await;
-    printer.lease_revoke(id, &revoked.map_err(|failure| failure.context("failed to revoke lease"))?)
+    let revoked = revoked.map_err(|failure| failure.context("failed to revoke lease"))?;
+    printer.with_header(format!("lease {id:016x} revoked\n"), &revoked)
 }
 
 async fn time_to_live(global: &Global, words: &[String], keys: bool) -> Result<(), Failure> {

@@ -170,13 +170,16 @@ pub(crate) struct After {
     pub auto_defrag: bool,
 }
 
-/// The index of a `--load` size, from 0 for small to 3 for xLarge.
-pub(crate) fn size_of(name: &str) -> Result<usize, Failure> {
+/// Chooses the size that `--load` names.
+pub(crate) fn size_of<T>(
+    name: &str,
+    [small, medium, large, largest]: [T; 4],
+) -> Result<T, Failure> {
     match name {
-        "s" | "small" => Ok(0),
-        "m" | "medium" => Ok(1),
-        "l" | "large" => Ok(2),
-        "xl" | "xLarge" => Ok(3),
+        "s" | "small" => Ok(small),
+        "m" | "medium" => Ok(medium),
+        "l" | "large" => Ok(large),
+        "xl" | "xLarge" => Ok(largest),
         _ => Err(Failure::bad_feature(format!(
             "unknown load option {name}; there are s, m, l and xl"
         ))),

@@ -58,9 +58,5 @@ async fn run_program(program: &[OsString], own: &RangeResponse) -> Result<(), Fa
         ("ETCD_LOCK_KEY", OsString::from_vec(key)),
         ("ETCD_LOCK_REV", own.header.unwrap_or_default().revision.to_string().into()),
     ];
-    let ended = process::run_in_thread(program, variables).await?;
-    match ended.code() {
-        0 => Ok(()),
-        code => Err(Failure::with_code(code, ended.reason(program))),
-    }
+    process::run_in_thread(program, variables).await
 }

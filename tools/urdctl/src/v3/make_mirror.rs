@@ -9,12 +9,12 @@ use clap::{ArgAction, Args};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::mvccpb::event::EventType;
-use urd_tools::keys::prefix_end;
 use urd_tools::login::Secret;
 use urd_tools::tls::{ClientTls, HTTP_2, TlsFlags};
 
 use super::client::Client;
 use super::global::{Global, credentials, file};
+use super::kv::Span;
 use super::methods::{PUT, RANGE, TXN};
 use super::watching::Watching;
 use crate::failure::Failure;
@@ -137,22 +137,12 @@ fn destination_tls(args: &MakeMirrorArgs) -> Result<ClientTls, Failure> {
 impl Mirror {
     /// Copies the current keys. Returns their revision.
     async fn copy_all(&self) -> Result<i64, Failure> {
-        let (mut key, end) = match &self.prefix[..] {
-            b"" => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
-            prefix => (self.prefix.clone(), prefix_end(prefix)),
-        };
-        let mut revision = 0;
+        let all = Span::of_prefix(self.prefix.clone()).range();
+        let mut request = pb::RangeRequest { limit: PAGE_KEYS, ..all };
         loop {
-            let page = pb::RangeRequest {
-                key: key.clone(),
-                range_end: end.clone(),
-                limit: PAGE_KEYS,
-                revision,
-                ..Default::default()
-            };
-            let page = self.source.call(&RANGE, &page).await?;
-            if revision == 0 {
-                revision = page.header.unwrap_or_default().revision;
+            let page = self.source.call(&RANGE, &request).await?;
+            if request.revision == 0 {
+                request.revision = page.header.unwrap_or_default().revision;
             }
             for kv in &page.kvs {
                 let put = pb::PutRequest {
@@ -164,24 +154,15 @@ impl Mirror {
                 self.copied.set(self.copied.get() + 1);
             }
             match page.kvs.last() {
-                Some(last) if page.more => key = [&last.key[..], b"\0"].concat().into(),
-                _ => return Ok(revision),
+                Some(last) if page.more => request.key = [&last.key[..], b"\0"].concat().into(),
+                _ => return Ok(request.revision),
             }
         }
     }
 
     /// Copies changes from `revision` on. Those of one revision are one transaction if possible.
     async fn copy_changes(&self, revision: i64) -> Result<(), Failure> {
-        let request = pb::WatchCreateRequest {
-            key: if self.prefix.is_empty() {
-                Bytes::from_static(b"\0")
-            } else {
-                self.prefix.clone()
-            },
-            range_end: prefix_end(&self.prefix),
-            start_revision: revision,
-            ..Default::default()
-        };
+        let request = Span::of_prefix(self.prefix.clone()).watch(revision);
         let mut watching = Watching::new(Rc::clone(&self.source), request);
         loop {
             let response = watching.next_events().await?;
@@ -194,7 +175,7 @@ impl Mirror {
                 }
                 last = kv.mod_revision;
                 let key = self.renamed(&kv.key);
-                operations.push(match event.r#type() {
+                let request = match event.r#type() {
                     EventType::Put => Request::RequestPut(pb::PutRequest {
                         key,
                         value: kv.value,
@@ -204,21 +185,18 @@ impl Mirror {
                         key,
                         ..Default::default()
                     }),
-                });
+                };
+                operations.push(pb::RequestOp { request: Some(request) });
             }
             self.apply(operations).await?;
         }
     }
 
-    async fn apply(&self, operations: Vec<Request>) -> Result<(), Failure> {
-        if operations.is_empty() {
+    async fn apply(&self, success: Vec<pb::RequestOp>) -> Result<(), Failure> {
+        if success.is_empty() {
             return Ok(());
         }
-        let count = operations.len() as u64;
-        let success = operations
-            .into_iter()
-            .map(|request| pb::RequestOp { request: Some(request) })
-            .collect();
+        let count = success.len() as u64;
         self.destination.call(&TXN, &pb::TxnRequest { success, ..Default::default() }).await?;
         self.copied.set(self.copied.get() + count);
         Ok(())

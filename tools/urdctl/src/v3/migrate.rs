@@ -50,14 +50,14 @@ pub(crate) async fn run(global: &Global, command: MigrateCommand) -> Result<(), 
         MigrateCommand::Status => {
             let response =
                 client.call_within(timeout, &MIGRATION_STATUS, &urdpb::StatusRequest {}).await?;
-            printer.show(&response, Some(describe(&response)), None)
+            printer.show(&response, describe(&response), None)
         }
         MigrateCommand::Finish { dry_run, source_lost, bump_revision } => {
             let request = urdpb::FinishRequest { dry_run, source_lost, bump_revision };
             let finished = client.call_within(Some(FINISH_TIMEOUT), &MIGRATION_FINISH, &request);
             let response = finished.await?;
             let failed = response.checks.iter().filter(|check| !check.passed).count();
-            printer.show(&response, Some(outcome(&response, dry_run)), None)?;
+            printer.show(&response, outcome(&response, dry_run), None)?;
             match failed {
                 0 => Ok(()),
                 _ => Err(Failure::error(format!("{failed} of the checks failed"))),
@@ -70,7 +70,7 @@ pub(crate) async fn run(global: &Global, command: MigrateCommand) -> Result<(), 
                 "Released. Leases that were still held, and have their whole TTL now: {}. Remove --migrate-from\n",
                 response.leases
             );
-            printer.show(&response, Some(text), None)
+            printer.show(&response, text, None)
         }
         MigrateCommand::Abort => {
             let response =
@@ -84,7 +84,7 @@ pub(crate) async fn run(global: &Global, command: MigrateCommand) -> Result<(), 
                     response.problem
                 );
             }
-            printer.show(&response, Some(text), None)
+            printer.show(&response, text, None)
         }
     }
 }

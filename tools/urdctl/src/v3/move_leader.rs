@@ -6,10 +6,8 @@ use urd_proto::etcdserverpb as pb;
 use super::client::Client;
 use super::global::Global;
 use super::methods::{MOVE_LEADER, STATUS};
-use super::print::Format;
 use crate::failure::Failure;
 use crate::go;
-use crate::output::print;
 
 /// Transfer the leadership to another member. --endpoints must include the leader
 #[derive(Debug, Args)]
@@ -43,12 +41,8 @@ pub(crate) async fn run(global: &Global, args: MoveLeaderArgs) -> Result<(), Fai
             continue;
         }
         let response = client.call(&MOVE_LEADER, &pb::MoveLeaderRequest { target_id }).await?;
-        return match printer.format {
-            Format::Simple => {
-                print(format!("Leadership transferred from {leader:x} to {target_id:x}\n"))
-            }
-            _ => printer.show(&response, None, None),
-        };
+        let text = format!("Leadership transferred from {leader:x} to {target_id:x}\n");
+        return printer.show(&response, text, None);
     }
     Err(failure.unwrap_or_else(|| {
         let endpoints = client.endpoints().join(" ");

@@ -9,10 +9,10 @@ use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::mvccpb::event::EventType;
-use urd_tools::keys::prefix_end;
 
 use super::client::Client;
 use super::interrupts::Interrupts;
+use super::kv::Span;
 use super::methods::{RANGE, TXN};
 use super::session::Session;
 use super::watching::Watching;
@@ -21,15 +21,15 @@ use crate::failure::Failure;
 /// This session's key in the queue.
 struct Waiter {
     client: Rc<Client>,
-    prefix: Bytes,
+    queue: Span,
     key: Bytes,
     /// Create revision of the key.
     revision: i64,
 }
 
-/// The prefix of a queue's keys.
-pub(crate) fn prefix_of(name: &[u8]) -> Bytes {
-    [name, b"/"].concat().into()
+/// The range of the keys in the queue `name`.
+pub(super) fn keys_of(name: &[u8]) -> Span {
+    Span::of_prefix([name, b"/"].concat().into())
 }
 
 /// Joins the queue `name` with a new session of `ttl` seconds, and runs `hold` once its key is the first. `hold` gets the
@@ -38,15 +38,15 @@ pub(crate) async fn hold_first_place(
     client: Rc<Client>,
     ttl: i64,
     (name, value): (&[u8], Bytes),
-    hold: impl AsyncFnOnce(pb::RangeResponse, &Session, &mut Interrupts) -> Result<(), Failure>,
+    hold: impl AsyncFnOnce(pb::RangeResponse, &mut Session, &mut Interrupts) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut interrupts = Interrupts::new()?;
-    let session = Session::start(Rc::clone(&client), ttl).await?;
+    let mut session = Session::start(Rc::clone(&client), ttl).await?;
     let waiter = Waiter::enter(client, &session, name, value).await?;
     let result = match interrupts.unless(waiter.wait()).await {
         None => Err(Failure::error("context canceled")),
         Some(Err(failure)) => Err(failure),
-        Some(Ok(own)) => hold(own, &session, &mut interrupts).await,
+        Some(Ok(own)) => hold(own, &mut session, &mut interrupts).await,
     };
     let left = waiter.leave().await;
     session.end().await;
@@ -61,8 +61,9 @@ impl Waiter {
         name: &[u8],
         value: Bytes,
     ) -> Result<Waiter, Failure> {
-        let prefix = prefix_of(name);
-        let key: Bytes = [&prefix[..], format!("{:x}", session.lease).as_bytes()].concat().into();
+        let queue = keys_of(name);
+        let key: Bytes =
+            [&queue.key[..], format!("{:x}", session.lease).as_bytes()].concat().into();
         let put =
             pb::PutRequest { key: key.clone(), value, lease: session.lease, ..Default::default() };
         let get = pb::RangeRequest { key: key.clone(), ..Default::default() };
@@ -73,20 +74,18 @@ impl Waiter {
         };
         let response = client.call(&TXN, &request).await?;
         let revision = response.header.unwrap_or_default().revision;
-        Ok(Waiter { client, prefix, key, revision })
+        Ok(Waiter { client, queue, key, revision })
     }
 
     /// Waits until this key is the first. Returns the response with it.
     async fn wait(&self) -> Result<pb::RangeResponse, Failure> {
         loop {
             let in_front = pb::RangeRequest {
-                key: self.prefix.clone(),
-                range_end: prefix_end(&self.prefix),
                 limit: 1,
                 sort_order: SortOrder::Descend.into(),
                 sort_target: SortTarget::Create.into(),
                 max_create_revision: self.revision - 1,
-                ..Default::default()
+                ..self.queue.range()
             };
             let response = self.client.call(&RANGE, &in_front).await?;
             let Some(other) = response.kvs.first() else { break };

@@ -14,7 +14,7 @@ use super::global::Global;
 use super::methods::{
     ROLE_ADD, ROLE_DELETE, ROLE_GET, ROLE_GRANT_PERMISSION, ROLE_LIST, ROLE_REVOKE_PERMISSION,
 };
-use super::words::{bytes_of, texts};
+use super::words::bytes_of;
 use crate::failure::Failure;
 use crate::options::{NoArguments, RoleName, one};
 
@@ -142,19 +142,17 @@ async fn revoke(global: &Global, words: Vec<OsString>, range: &RangeFlags) -> Re
 }
 
 fn name_at(words: &[OsString], at: usize) -> String {
-    texts(words.get(at..=at).unwrap_or_default()).concat()
+    words.get(at).map(|word| word.to_string_lossy().into_owned()).unwrap_or_default()
 }
 
 fn span(
     words: impl Iterator<Item = OsString>,
     range: &RangeFlags,
 ) -> Result<(Bytes, Bytes), Failure> {
-    let exclusive =
-        || Failure::bad_arguments("--from-key and --prefix flags are mutually exclusive");
     let mut words = words.map(bytes_of);
     let (key, end) = (words.next().unwrap_or_default(), words.next());
     if range.prefix && range.from_key {
-        return Err(exclusive());
+        return Err(Failure::bad_arguments("--from-key and --prefix flags are mutually exclusive"));
     }
     let open = Bytes::from_static(b"\0");
     if key.is_empty() {

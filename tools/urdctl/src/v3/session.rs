@@ -3,7 +3,6 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use urd_proto::etcdserverpb as pb;
 
@@ -14,31 +13,21 @@ use crate::failure::Failure;
 pub(crate) struct Session {
     client: Rc<Client>,
     pub lease: i64,
-    lost: watch::Receiver<bool>,
     renewing: JoinHandle<()>,
 }
 
 impl Session {
     pub(crate) async fn start(client: Rc<Client>, ttl: i64) -> Result<Session, Failure> {
         let granted = client.call(&LEASE_GRANT, &pb::LeaseGrantRequest { ttl, id: 0 }).await?;
-        let (sender, lost) = watch::channel(false);
         let lease = granted.id;
         let ttl = Duration::from_secs(u64::try_from(granted.ttl).unwrap_or(1).max(1));
-        let renewing = tokio::task::spawn_local({
-            let client = Rc::clone(&client);
-            async move {
-                keep(&client, lease, ttl).await;
-                // The receiver may be gone.
-                sender.send(true).ok();
-            }
-        });
-        Ok(Session { client, lease, lost, renewing })
+        let renewing = tokio::task::spawn_local(keep(Rc::clone(&client), lease, ttl));
+        Ok(Session { client, lease, renewing })
     }
 
-    /// Waits until the lease has expired.
-    pub(crate) async fn lost(&self) {
-        let mut lost = self.lost.clone();
-        while !*lost.borrow_and_update() && lost.changed().await.is_ok() {}
+    /// Waits until the lease has expired. Must not be called again after it has returned.
+    pub(crate) async fn lost(&mut self) {
+        (&mut self.renewing).await.ok();
     }
 
     /// Revokes the lease, which deletes its keys.
@@ -50,12 +39,12 @@ impl Session {
 }
 
 /// Renews a lease until it has expired, or may have.
-async fn keep(client: &Client, lease: i64, ttl: Duration) {
+async fn keep(client: Rc<Client>, lease: i64, ttl: Duration) {
     let mut renewed = Instant::now();
     loop {
         tokio::time::sleep(ttl / 3).await;
         let asked = Instant::now();
-        match tokio::time::timeout(ttl, renew(client, lease)).await {
+        match tokio::time::timeout(ttl, renew(&client, lease)).await {
             Ok(Ok(response)) if response.ttl <= 0 => return,
             Ok(Ok(_)) => renewed = asked,
             _ if renewed.elapsed() >= ttl => return,

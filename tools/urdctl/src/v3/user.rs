@@ -92,8 +92,8 @@ pub(crate) async fn run(global: &Global, command: UserCommand) -> Result<(), Fai
             let printer = global.printer()?;
             let response =
                 Client::new(global)?.call(&USER_LIST, &pb::AuthUserListRequest {}).await?;
-            let names = response.users.iter().map(|user| format!("{user}\n")).collect();
-            printer.show(&response, Some(names), None)
+            let names: String = response.users.iter().map(|user| format!("{user}\n")).collect();
+            printer.show(&response, names, None)
         }
         UserCommand::Passwd { words, interactive } => {
             let name = name_of(&words, "passwd")?;
@@ -156,7 +156,7 @@ async fn get(global: &Global, name: String, detail: bool) -> Result<(), Failure>
         return Ok(());
     }
     let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
-    printer.show(&response, Some(format!("User: {name}\nRoles:{roles}\n")), None)
+    printer.show(&response, format!("User: {name}\nRoles:{roles}\n"), None)
 }
 
 async fn grant_role(global: &Global, words: &[String]) -> Result<(), Failure> {

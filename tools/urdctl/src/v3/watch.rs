@@ -183,11 +183,10 @@ async fn run_for_events(program: &[OsString], response: &pb::WatchResponse) -> R
             ("ETCD_WATCH_KEY", go::quote(&kv.key).into()),
             ("ETCD_WATCH_VALUE", go::quote(&kv.value).into()),
         ];
-        let ended = process::run_in_thread(program, variables).await?;
-        if ended.code() != 0 {
+        if let Err(failure) = process::run_in_thread(program, variables).await {
             let words: Vec<String> =
                 program.iter().map(|word| go::quote(word.to_string_lossy().as_bytes())).collect();
-            eprintln!("command [{}] error ({})", words.join(" "), ended.reason(program));
+            eprintln!("command [{}] error ({failure})", words.join(" "));
             return Err(Failure::silent(1));
         }
     }
@@ -198,8 +197,8 @@ async fn run_for_events(program: &[OsString], response: &pb::WatchResponse) -> R
 enum Input {
     Watch(Line),
     Progress,
-    /// The line is invalid. Its error is printed.
-    Nothing,
+    /// An invalid line, with the warning to print. The command continues.
+    Invalid(String),
 }
 
 async fn interact(
@@ -219,7 +218,7 @@ async fn interact(
             return Err(Failure::invalid_input("error reading watch request line: EOF"));
         };
         match read_line(&line, environment)? {
-            Input::Nothing => {}
+            Input::Invalid(warning) => eprintln!("{warning}"),
             Input::Progress => running.iter().for_each(Requests::progress),
             Input::Watch(line) => match request(environment.or(line.words)?, &line.flags) {
                 Err(failure) => eprintln!("Invalid command ({failure})"),
@@ -245,10 +244,9 @@ fn read_line(line: &[u8], environment: &FromEnvironment) -> Result<Input, Failur
     let verb = if words.is_empty() { None } else { Some(words.remove(0)) };
     match verb.as_ref().and_then(|verb| verb.to_str()) {
         Some("progress") => Ok(Input::Progress),
-        Some("watch") if words.is_empty() && environment.key.is_none() => {
-            eprintln!("Invalid command {text} (command type or key is not provided)");
-            Ok(Input::Nothing)
-        }
+        Some("watch") if words.is_empty() && environment.key.is_none() => Ok(Input::Invalid(
+            format!("Invalid command {text} (command type or key is not provided)"),
+        )),
         Some("watch") => {
             if words.last().is_some_and(|word| word == "--") {
                 return Err(Failure::bad_arguments(NO_PROGRAM));
@@ -262,13 +260,9 @@ fn read_line(line: &[u8], environment: &FromEnvironment) -> Result<Input, Failur
             }
             Ok(Input::Watch(parsed))
         }
-        Some(_) => {
-            eprintln!("Invalid command {text} (only support watch)");
-            Ok(Input::Nothing)
-        }
+        Some(_) => Ok(Input::Invalid(format!("Invalid command {text} (only support watch)"))),
         None => {
-            eprintln!("Invalid command: {text} (watch and progress supported)");
-            Ok(Input::Nothing)
+            Ok(Input::Invalid(format!("Invalid command: {text} (watch and progress supported)")))
         }
     }
 }
@@ -280,13 +274,8 @@ fn lines_of_stdin() -> mpsc::UnboundedReceiver<Vec<u8>> {
         let mut input = std::io::stdin().lock();
         loop {
             let mut line = Vec::new();
-            match input.read_until(b'\n', &mut line) {
-                Ok(length) if length > 0 && line.last() == Some(&b'\n') => {
-                    line.pop();
-                }
-                _ => return,
-            }
-            if sender.send(line).is_err() {
+            let is_whole = input.read_until(b'\n', &mut line).is_ok() && line.pop() == Some(b'\n');
+            if !is_whole || sender.send(line).is_err() {
                 return;
             }
         }

@@ -7,8 +7,3 @@ use std::os::unix::ffi::OsStringExt;
 pub(super) fn bytes_of(word: OsString) -> bytes::Bytes {
     word.into_vec().into()
 }
-
-/// Arguments that must be UTF-8, such as names.
-pub(super) fn texts(words: &[OsString]) -> Vec<String> {
-    words.iter().map(|word| word.to_string_lossy().into_owned()).collect()
-}

@@ -11,7 +11,6 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage, Value};
 use urd_proto::etcdserverpb as pb;
-use urd_proto::mvccpb::Event;
 
 use super::endpoints::{EndpointHash, EndpointStatus, Health};
 use super::format::{Header, Named};
@@ -114,15 +113,11 @@ pub(super) fn watch(answer: &pb::WatchResponse) -> String {
         .header
         .as_ref()
         .map_or("null".to_owned(), |header| of_type("etcdserverpb.ResponseHeader", header));
-    let events = list(answer.events.iter().map(event));
+    let events = list(answer.events.iter().map(|event| of_type("mvccpb.Event", event)));
     format!(
         "{{\"Header\":{header},\"Events\":{events},\"CompactRevision\":{},\"Canceled\":{},\"Created\":{}}}\n",
         answer.compact_revision, answer.canceled, answer.created
     )
-}
-
-fn event(event: &Event) -> String {
-    of_type("mvccpb.Event", event)
 }
 
 /// The JSON of a membership response, with ids in hexadecimal. Only these responses have that form.

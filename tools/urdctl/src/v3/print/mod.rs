@@ -8,7 +8,7 @@ mod fields;
 mod format;
 mod json;
 mod simple;
-pub(crate) mod table;
+mod table;
 
 pub(crate) use format::{Format, Named, Printer};
 
@@ -20,36 +20,21 @@ use self::format::Header;
 use crate::failure::Failure;
 use crate::output::print;
 
-/// The text of a response in one format. `None` if that format does not support it.
-type Shown = Option<String>;
-
 impl Printer {
     pub(crate) fn get(&self, response: &pb::RangeResponse) -> Result<(), Failure> {
-        match self.format {
-            Format::Simple => print(simple::get(*self, response)),
-            _ => self.show(response, None, Some(fields::get(*self, response))),
-        }
+        self.show_keys(response, simple::get, fields::get)
     }
 
     pub(crate) fn put(&self, response: &pb::PutResponse) -> Result<(), Failure> {
-        match self.format {
-            Format::Simple => print(simple::put(*self, response)),
-            _ => self.show(response, None, Some(fields::put(*self, response))),
-        }
+        self.show_keys(response, simple::put, fields::put)
     }
 
     pub(crate) fn delete(&self, response: &pb::DeleteRangeResponse) -> Result<(), Failure> {
-        match self.format {
-            Format::Simple => print(simple::delete(*self, response)),
-            _ => self.show(response, None, Some(fields::delete(*self, response))),
-        }
+        self.show_keys(response, simple::delete, fields::delete)
     }
 
     pub(crate) fn txn(&self, response: &pb::TxnResponse) -> Result<(), Failure> {
-        match self.format {
-            Format::Simple => print(simple::txn(*self, response)),
-            _ => self.show(response, None, Some(fields::txn(*self, response))),
-        }
+        self.show_keys(response, simple::txn, fields::txn)
     }
 
     pub(crate) fn watch(&self, response: &pb::WatchResponse) -> Result<(), Failure> {
@@ -77,14 +62,6 @@ impl Printer {
         let simple = format!("lease {:016x} granted with TTL({}s)\n", response.id, response.ttl);
         let fields = fields::lease(*self, &response.header, response.id, response.ttl);
         self.show_texts(&response.header, simple, fields, &json::lease_grant(response))
-    }
-
-    pub(crate) fn lease_revoke(
-        &self,
-        id: i64,
-        response: &pb::LeaseRevokeResponse,
-    ) -> Result<(), Failure> {
-        self.with_header(format!("lease {id:016x} revoked\n"), response)
     }
 
     pub(crate) fn keep_alive(&self, response: &pb::LeaseKeepAliveResponse) -> Result<(), Failure> {
@@ -122,7 +99,7 @@ impl Printer {
             }
             _ => {
                 let simple = table::members(response).lines();
-                self.show(response, Some(simple), Some(fields::member_list(*self, response)))
+                self.show(response, simple, Some(fields::member_list(*self, response)))
             }
         }
     }
@@ -138,11 +115,11 @@ impl Printer {
         if self.format == Format::Json && self.hex {
             return print(json::hex_members(&response.header(), member, members));
         }
-        self.show(response, Some(simple), None)
+        self.show(response, simple, None)
     }
 
     pub(crate) fn alarms(&self, response: &pb::AlarmResponse) -> Result<(), Failure> {
-        self.show(response, Some(simple::alarms(response)), Some(fields::alarms(*self, response)))
+        self.show(response, simple::alarms(response), Some(fields::alarms(*self, response)))
     }
 
     pub(crate) fn health(&self, endpoints: &[Health]) -> Result<(), Failure> {
@@ -177,7 +154,7 @@ impl Printer {
 
     /// Prints a response for which `--write-out=fields` shows only the header.
     pub(crate) fn with_header(&self, simple: String, response: &impl Named) -> Result<(), Failure> {
-        self.show(response, Some(simple), Some(fields::header(*self, &response.header())))
+        self.show(response, simple, Some(fields::header(*self, &response.header())))
     }
 
     pub(crate) fn role(
@@ -185,26 +162,37 @@ impl Printer {
         name: &str,
         response: &pb::AuthRoleGetResponse,
     ) -> Result<(), Failure> {
-        match self.format {
-            Format::Simple => print(simple::role(name, response)),
-            _ => self.show(response, None, Some(fields::role(*self, response))),
-        }
+        self.show(response, simple::role(name, response), Some(fields::role(*self, response)))
     }
 
     pub(crate) fn roles(&self, response: &pb::AuthRoleListResponse) -> Result<(), Failure> {
-        let simple = response.roles.iter().map(|role| format!("{role}\n")).collect();
-        self.show(response, Some(simple), Some(fields::roles(*self, response)))
+        let simple: String = response.roles.iter().map(|role| format!("{role}\n")).collect();
+        self.show(response, simple, Some(fields::roles(*self, response)))
     }
 
-    /// Prints any message. Refuses `table`, and `simple` or `fields` if its text is `None`.
+    /// Prints a response that may have many keys, and builds only the text of the chosen format.
+    fn show_keys<M: Named>(
+        &self,
+        response: &M,
+        simple: fn(Self, &M) -> Vec<u8>,
+        fields: fn(Self, &M) -> String,
+    ) -> Result<(), Failure> {
+        match self.format {
+            Format::Simple => print(simple(*self, response)),
+            Format::Fields => print(fields(*self, response)),
+            _ => self.show(response, "", None),
+        }
+    }
+
+    /// Prints any message. Refuses the format `table`, and the format `fields` if its text is `None`.
     pub(crate) fn show<M: Named>(
         &self,
         response: &M,
-        simple: Shown,
-        fields: Shown,
+        simple: impl AsRef<[u8]>,
+        fields: Option<String>,
     ) -> Result<(), Failure> {
         match self.format {
-            Format::Simple => print(simple.ok_or_else(|| unsupported("simple"))?),
+            Format::Simple => print(simple),
             Format::Fields => print(fields.ok_or_else(|| unsupported("fields"))?),
             Format::Json => print(json::message(response) + "\n"),
             Format::Protobuf => print(response.encode_to_vec()),

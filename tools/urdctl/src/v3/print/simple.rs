@@ -112,17 +112,14 @@ pub(super) fn alarms(answer: &pb::AlarmResponse) -> String {
 /// Returns the lines of healthy endpoints. Prints those of unhealthy ones on standard error.
 pub(super) fn health(endpoints: &[Health]) -> String {
     let mut out = String::new();
-    for health in endpoints {
-        match &health.error {
+    for Health { endpoint, took, error } in endpoints {
+        match error {
             None => {
                 out += &format!(
-                    "{} is healthy: successfully committed proposal: took = {}\n",
-                    health.endpoint, health.took
+                    "{endpoint} is healthy: successfully committed proposal: took = {took}\n"
                 );
             }
-            Some(error) => {
-                eprintln!("{} is unhealthy: failed to commit proposal: {error}", health.endpoint);
-            }
+            Some(error) => eprintln!("{endpoint} is unhealthy: failed to commit proposal: {error}"),
         }
     }
     out
@@ -142,32 +139,21 @@ pub(super) fn role(name: &str, answer: &pb::AuthRoleGetResponse) -> Vec<u8> {
             [wanted, permission::Type::Readwrite].contains(&permission.perm_type())
         };
         for permission in answer.perm.iter().filter(permits) {
-            range_of(permission, &mut out);
+            out.extend([b"\t", &range_of(permission)[..], b"\n"].concat());
         }
     }
     out
 }
 
-fn range_of(permission: &Permission, out: &mut Vec<u8>) {
-    let (key, end) = (&permission.key, &permission.range_end);
-    out.push(b'\t');
-    if end.is_empty() {
-        out.extend_from_slice(key);
-    } else {
-        out.push(b'[');
-        out.extend_from_slice(key);
-        out.extend_from_slice(b", ");
-        if end.as_ref() == b"\0" {
-            out.extend_from_slice(b"<open ended>");
-        } else {
-            out.extend_from_slice(end);
-            out.push(b')');
-        }
-        if !key.is_empty() && prefix_end(key) == *end {
-            out.extend_from_slice(b" (prefix ");
-            out.extend_from_slice(key);
-            out.push(b')');
-        }
+fn range_of(permission: &Permission) -> Vec<u8> {
+    let (key, end) = (&permission.key[..], &permission.range_end[..]);
+    let mut range = match end {
+        b"" => return key.to_vec(),
+        b"\0" => [b"[", key, b", <open ended>"].concat(),
+        _ => [b"[", key, b", ", end, b")"].concat(),
+    };
+    if !key.is_empty() && prefix_end(key) == end {
+        range.extend([b" (prefix ", key, b")"].concat());
     }
-    out.push(b'\n');
+    range
 }

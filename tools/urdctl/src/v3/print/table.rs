@@ -19,16 +19,12 @@ impl Table {
 
     /// A table with rules, centred headings in capitals, and cells aligned to the right.
     pub(crate) fn ruled(&self) -> String {
-        let width = |text: &str| text.chars().count();
-        let widths: Vec<usize> = self
-            .heads
-            .iter()
-            .enumerate()
-            .map(|(column, head)| {
-                let cells = self.rows.iter().filter_map(|row| row.get(column));
-                cells.map(|cell| width(cell)).chain([width(head)]).max().unwrap_or_default()
-            })
-            .collect();
+        let mut widths: Vec<usize> = self.heads.iter().map(|head| head.chars().count()).collect();
+        for row in &self.rows {
+            for (width, cell) in widths.iter_mut().zip(row) {
+                *width = cell.chars().count().max(*width);
+            }
+        }
         let rule: String =
             widths.iter().map(|width| format!("+{}", "-".repeat(width + 2))).collect::<String>()
                 + "+\n";
@@ -37,15 +33,11 @@ impl Table {
             format!("| {head:^width$} ")
         });
         let heads = heads.collect::<String>() + "|\n";
-        let rows: String = self
-            .rows
-            .iter()
-            .map(|row| {
-                let cells =
-                    row.iter().zip(&widths).map(|(cell, width)| format!("| {cell:>width$} "));
-                cells.collect::<String>() + "|\n"
-            })
-            .collect();
+        let mut rows = String::new();
+        for row in &self.rows {
+            rows.extend(row.iter().zip(&widths).map(|(cell, width)| format!("| {cell:>width$} ")));
+            rows += "|\n";
+        }
         format!("{rule}{heads}{rule}{rows}{}", if rows.is_empty() { "" } else { &rule })
     }
 }
@@ -77,14 +69,9 @@ pub(super) fn members(response: &pb::MemberListResponse) -> Table {
 }
 
 pub(super) fn health(endpoints: &[Health]) -> Table {
-    let row = |health: &Health| {
-        let error = health.error.clone();
-        vec![
-            health.endpoint.clone(),
-            error.is_none().to_string(),
-            health.took.clone(),
-            error.unwrap_or_default(),
-        ]
+    let row = |Health { endpoint, took, error }: &Health| {
+        let is_healthy = error.is_none().to_string();
+        vec![endpoint.clone(), is_healthy, took.clone(), error.clone().unwrap_or_default()]
     };
     Table {
         heads: &["endpoint", "health", "took", "error"],

@@ -128,9 +128,7 @@ struct Pages {
 
 impl Pages {
     fn new(span: &Span, revision: i64) -> Self {
-        let (key, range_end) = (span.key.clone(), span.end.clone());
-        let next =
-            pb::RangeRequest { key, range_end, revision, limit: PAGE_KEYS, ..Default::default() };
+        let next = pb::RangeRequest { revision, limit: PAGE_KEYS, ..span.range() };
         Self { next: Some(next), page: VecDeque::new() }
     }
 

@@ -6,9 +6,9 @@
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, sync_channel};
+use std::sync::mpsc::sync_channel;
 use std::thread;
 
 use bytes::Bytes;
@@ -66,7 +66,7 @@ fn write(file: &Arc<File>, path: &Path, mut pieces: mpsc::Receiver<Bytes>) -> Re
     let (due, syncs) = sync_channel(1);
     let syncing = thread::spawn({
         let file = Arc::clone(file);
-        move || sync(&file, &syncs)
+        move || syncs.iter().try_for_each(|()| file.sync_data())
     });
     let (mut checker, mut unsynced) = (Checker::default(), 0);
     while let Some(piece) = pieces.blocking_recv() {
@@ -83,21 +83,14 @@ fn write(file: &Arc<File>, path: &Path, mut pieces: mpsc::Receiver<Bytes>) -> Re
     checker.finish()
 }
 
-/// Syncs the file's data each time `due` receives a message.
-fn sync(file: &File, due: &Receiver<()>) -> io::Result<()> {
-    due.iter().try_for_each(|()| file.sync_data())
-}
-
 fn failed(what: &str, path: &Path, error: &io::Error) -> Failure {
     Failure::error(format!("could not {what} {} ({error})", path.display()))
 }
 
 /// Makes a file's name durable.
 pub(super) fn sync_directory(path: &Path) -> Result<(), Failure> {
-    let directory = match path.parent() {
-        Some(parent) if parent != Path::new("") => parent.to_owned(),
-        _ => PathBuf::from("."),
-    };
-    let synced = File::open(&directory).and_then(|directory| directory.sync_all());
-    synced.map_err(|error| failed("fsync", &directory, &error))
+    let parent = path.parent().filter(|parent| *parent != Path::new(""));
+    let directory = parent.unwrap_or(Path::new("."));
+    let synced = File::open(directory).and_then(|directory| directory.sync_all());
+    synced.map_err(|error| failed("fsync", directory, &error))
 }
