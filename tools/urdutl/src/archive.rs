@@ -104,7 +104,7 @@ fn list(archive: &Source, format: Format, out: &mut impl Write) -> Result<(), Fa
         return Ok(check_files(archive)?);
     }
     if spans.is_empty() {
-        return Err(catalogue::NotArchived::Nothing.into());
+        return Err(Failure::unusable(catalogue::NotArchived::Nothing));
     }
     for Listed { first_revision, last_revision, first_time, last_time, .. } in &spans {
         writeln!(
@@ -154,12 +154,6 @@ fn check_time(archive: &Source, time: Time) -> Result<Time, Failure> {
     Ok(time)
 }
 
-impl From<catalogue::NotArchived> for Failure {
-    fn from(error: catalogue::NotArchived) -> Failure {
-        Failure::Unusable(error.to_string())
-    }
-}
-
 impl From<RestoreError> for Failure {
     fn from(error: RestoreError) -> Failure {
         match error {
@@ -168,7 +162,7 @@ impl From<RestoreError> for Failure {
             | RestoreError::Storage(storage::Failure::Refused(_)) => Failure::damaged(error),
             RestoreError::Store(fault) => fault.into(),
             RestoreError::Storage(error) => error.into(),
-            other => Failure::Unusable(other.to_string()),
+            other => Failure::unusable(other),
         }
     }
 }

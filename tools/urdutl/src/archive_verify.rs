@@ -53,7 +53,7 @@ pub(crate) struct Args {
 
 fn endpoint(text: &str) -> Result<Url, String> {
     let whole = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
-    Url::parse(&whole).map_err(|error| error.to_string())
+    Url::parse(&whole)
 }
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
@@ -125,6 +125,6 @@ impl Args {
         let login = self.user.clone().zip(self.password_file.clone());
         let login = login.map(|(user, file)| Login { user, password: Password::File(file) });
         let source = Source { endpoints: self.endpoints.clone(), tls, login, ca_flag: "cacert" };
-        Client::start(&source).map(Some).map_err(|error| Failure::Unusable(error.to_string()))
+        Client::start(&source).map(Some).map_err(Failure::unusable)
     }
 }

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::PathBuf;
 
-use urd_formats::etcd::new_member::{self, Error};
+use urd_formats::etcd::new_member;
 use urd_formats::etcd::wal::message::Owner;
 use urd_store::members;
 
@@ -87,13 +87,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     store.begin_cluster(&first);
     let owner = Owner { member: identity.member_id, cluster: identity.cluster_id };
     let view = store.view();
-    new_member::write(&view, owner, !args.without_v2, &args.to)?;
+    new_member::write(&view, owner, !args.without_v2, &args.to).map_err(Failure::unusable)?;
     let (revision, keys, place) = (view.revision(), view.live_keys(), args.to.display());
     Ok(writeln!(out, "exported revision {revision} with {keys} keys to {place}")?)
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Failure {
-        Failure::Unusable(error.to_string())
-    }
 }

@@ -31,6 +31,10 @@ impl Failure {
         Failure::Damaged(vec![what.to_string()])
     }
 
+    pub(crate) fn unusable(why: impl ToString) -> Failure {
+        Failure::Unusable(why.to_string())
+    }
+
     pub(crate) fn lines(&self) -> &[String] {
         match self {
             Failure::Damaged(lines) => lines,
@@ -66,7 +70,7 @@ impl From<DataDirError> for Failure {
             DataDirError::Identity { .. }
             | DataDirError::LogWithoutIdentity(_)
             | DataDirError::LostLogEnd { .. } => Failure::damaged(error),
-            _ => Failure::Unusable(error.to_string()),
+            _ => Failure::unusable(error),
         }
     }
 }
@@ -75,7 +79,7 @@ impl From<storage::Failure> for Failure {
     fn from(error: storage::Failure) -> Failure {
         match error {
             storage::Failure::Damaged(_) => Failure::damaged(error),
-            _ => Failure::Unusable(error.to_string()),
+            _ => Failure::unusable(error),
         }
     }
 }
@@ -89,7 +93,7 @@ impl From<urd_wal::OpenError> for Failure {
             urd_wal::OpenError::Unusable(_)
             | urd_wal::OpenError::Version { .. }
             | urd_wal::OpenError::Full { .. }
-            | urd_wal::OpenError::Io { .. } => Failure::Unusable(error.to_string()),
+            | urd_wal::OpenError::Io { .. } => Failure::unusable(error),
         }
     }
 }
@@ -97,8 +101,8 @@ impl From<urd_wal::OpenError> for Failure {
 impl From<Fatal> for Failure {
     fn from(error: Fatal) -> Failure {
         match error {
-            Fatal::Read(ReadError::Io { .. }) => Failure::Unusable(error.to_string()),
-            newer if newer.is_newer() => Failure::Unusable(newer.to_string()),
+            Fatal::Read(ReadError::Io { .. }) => Failure::unusable(error),
+            newer if newer.is_newer() => Failure::unusable(newer),
             other => Failure::damaged(other),
         }
     }
@@ -107,7 +111,7 @@ impl From<Fatal> for Failure {
 impl From<Fault> for Failure {
     fn from(fault: Fault) -> Failure {
         match fault.is_newer() {
-            true => Failure::Unusable(fault.to_string()),
+            true => Failure::unusable(fault),
             false => Failure::damaged(fault),
         }
     }
@@ -115,7 +119,7 @@ impl From<Fault> for Failure {
 
 impl From<Rejected> for Failure {
     fn from(rejected: Rejected) -> Failure {
-        Failure::Unusable(rejected.to_string())
+        Failure::unusable(rejected)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use serde::Serialize;
+use serde_json::json;
 use urd_formats::etcd::restore;
 
 use crate::backup;
@@ -33,14 +33,6 @@ pub(crate) struct Args {
     checkpoint_only: bool,
 }
 
-/// The result of `hashkv`, with the field names of etcd's JSON.
-#[derive(Debug, Serialize)]
-struct Hash {
-    hash: u32,
-    hash_revision: i64,
-    compact_revision: i64,
-}
-
 pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     if let Some(file) = &args.file {
         return Ok(of_file(file, args.rev)?.print(format, out)?);
@@ -51,11 +43,11 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
     let store = if args.checkpoint_only { member.store()? } else { member.replayed()? };
     check_store(&store)?;
     let found = store.view().hash_kv(args.rev)?;
-    let hash = Hash {
-        hash: found.hash,
-        hash_revision: found.revision,
-        compact_revision: found.compact_revision,
-    };
+    let hash = json!({
+        "hash": found.hash,
+        "hash_revision": found.revision,
+        "compact_revision": found.compact_revision,
+    });
     Ok(output::print(&hash, format, out)?)
 }
 

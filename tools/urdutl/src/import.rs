@@ -137,7 +137,7 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         match error.is_damage() {
             true => Failure::damaged(error),
-            false => Failure::Unusable(error.to_string()),
+            false => Failure::unusable(error),
         }
     }
 }

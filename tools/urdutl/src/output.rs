@@ -2,7 +2,6 @@
 
 use crate::failure::Failure;
 use clap::ValueEnum;
-use serde::Serialize;
 use serde_json::Value;
 use std::io::{self, Write};
 
@@ -67,15 +66,10 @@ impl Row {
 }
 
 /// Prints a document as JSON, or as text with one field per line.
-pub(crate) fn print(
-    document: &impl Serialize,
-    format: Format,
-    out: &mut impl Write,
-) -> io::Result<()> {
-    let value = serde_json::to_value(document)?;
+pub(crate) fn print(document: &Value, format: Format, out: &mut impl Write) -> io::Result<()> {
     match format {
-        Format::Json => writeln!(out, "{value}"),
-        _ => print_fields("", &value, out),
+        Format::Json => writeln!(out, "{document}"),
+        _ => print_fields("", document, out),
     }
 }
 

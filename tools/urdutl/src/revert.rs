@@ -82,7 +82,7 @@ impl From<Error> for Failure {
         match error {
             Error::DataDir(error) => error.into(),
             Error::Log(error) => error.into(),
-            error => Failure::Unusable(error.to_string()),
+            error => Failure::unusable(error),
         }
     }
 }

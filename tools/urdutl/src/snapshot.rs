@@ -123,6 +123,6 @@ fn restore(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failure> {
 
 impl From<new_member::Error> for Failure {
     fn from(error: new_member::Error) -> Failure {
-        Failure::Unusable(error.to_string())
+        Failure::unusable(error)
     }
 }

@@ -52,14 +52,12 @@ impl Target {
         let data_dir = given.or_else(|| is_etcdutl().then(|| format!("{}.etcd", self.name).into()));
         arguments.extend(data_dir.iter().map(|directory| flag("data-dir", directory)));
         arguments.extend(self.wal_dir.iter().map(|directory| flag("wal-dir", directory)));
-        let unusable = |error: &dyn ToString| Failure::Unusable(error.to_string());
-        let Loaded::Run { config, .. } =
-            Config::load(arguments, []).map_err(|error| unusable(&error))?
+        let Loaded::Run { config, .. } = Config::load(arguments, []).map_err(Failure::unusable)?
         else {
             unreachable!("invariant: no flag asks for help");
         };
         let are_same = |urls: &[_], others: &[_]| Ok(url::are_equivalent(urls, others));
-        config.validate_first_start(are_same).map_err(|error| unusable(&error))?;
+        config.validate_first_start(are_same).map_err(Failure::unusable)?;
         Ok(new_member::Target {
             data_dir: config.data_dir.clone(),
             wal_dir: config.wal_dir.clone(),
