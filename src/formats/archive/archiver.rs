@@ -23,7 +23,7 @@ use super::writer::Writer;
 
 /// How long a shutdown waits until the last entries are archived.
 const ARCHIVE_END_TIMEOUT: Duration = Duration::from_secs(3);
-/// The longest pause between two parts of a base.
+/// The archiver's longest pause between two parts of a base snapshot. Also the pause of an idle uploader.
 const REST_MAX: Duration = Duration::from_millis(50);
 
 /// Time limit for completing a base during shutdown.
@@ -31,7 +31,7 @@ const LAST_BASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct Archiver {
     queue: Queue,
-    /// Closed when the thread has ended.
+    /// A channel that is closed when the archiver's thread has ended.
     ended: Receiver<()>,
 }
 
@@ -45,7 +45,7 @@ struct Work {
 }
 
 impl Archiver {
-    /// Starts the thread, which first calls `begin`. `view` returns the newest published view.
+    /// Starts the thread that archives to a directory. It first calls `begin`. `view` returns the store's newest published view.
     pub fn start(
         directory: Result<Directory, OpenError>,
         (options, owner): (Options, Owner),
@@ -54,7 +54,7 @@ impl Archiver {
         view: impl Fn() -> View + Send + 'static,
     ) -> io::Result<(Self, Queue)> {
         let needed = Needed::default();
-        // Created before the log is opened, because the log needs to know which entries the archive needs.
+        // Create the writer before the member opens its raft log, which must know the entries that the archive still needs.
         let writer = directory.map(|directory| {
             Writer::new(directory, options.clone(), Arc::clone(&status), needed.clone())
         });
@@ -64,7 +64,8 @@ impl Archiver {
         })
     }
 
-    /// Starts the thread for a bucket. `state` returns the newest published view, and whether this member leads with it.
+    /// Starts the archiver's thread for an S3 bucket. `state` returns the store's newest published view, and whether the member
+    /// is the leader as of that view.
     pub fn start_uploading(
         settings: bucket::Settings,
         status: Arc<Status>,
@@ -80,7 +81,7 @@ impl Archiver {
             let mut ending = None;
             loop {
                 ending = ending.or(queue.records.is_ending().then(Instant::now));
-                // The order matters: every entry in the view must be in the queue or in the backlog.
+                // Read the store's view before draining the queue, so that the uploader has received every entry in the view.
                 let ((view, leads), time) = (state(), Time::now());
                 let (seen, records) = (Seen { view, leads, time }, queue.take());
                 let (is_busy, begun) = (!records.is_empty(), Instant::now());
@@ -103,7 +104,7 @@ impl Archiver {
         let ((ends, ended), shared) = (mpsc::channel(), needed.clone());
         let records =
             queue::Queue::start("urd-archive", ARCHIVE_QUEUE_BYTES_MAX, move |records| {
-                // Dropped at the thread's end.
+                // The thread drops this sender when it ends, which wakes `Archiver::end`.
                 let _ends: mpsc::Sender<()> = ends;
                 run(Queue { records, needed: shared });
             })?;
@@ -111,7 +112,7 @@ impl Archiver {
         Ok((Self { queue: queue.clone(), ended }, queue))
     }
 
-    /// Archives the queued entries. Waits a few seconds at most.
+    /// Stops the archiver after it has written the queued entries. Waits a few seconds at most.
     pub fn end(self) {
         self.queue.records.end();
         if self.ended.recv_timeout(ARCHIVE_END_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
@@ -126,7 +127,7 @@ impl Work {
         let Some(mut writer) = self.open(writer) else { return };
         loop {
             let is_ending = self.queue.records.is_ending();
-            // The order matters: every entry in the view must be in the queue or in the archive.
+            // Read the store's view before draining the queue, so that the writer has received every entry in the view.
             let view = (self.view)();
             let time = Time::now();
             let records = self.queue.take();
@@ -137,7 +138,7 @@ impl Work {
             let begun = Instant::now();
             if is_ending {
                 writer.complete(begun);
-                // A small store gets its first base here, however short the member ran.
+                // Try to complete the base snapshot at shutdown, so that a small store has one however briefly the member ran.
                 while begun.elapsed() < LAST_BASE_TIMEOUT && writer.write_base(begun) {}
                 return writer.close();
             }

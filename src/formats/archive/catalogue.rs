@@ -30,11 +30,11 @@ const LOG: &str = "log";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     Log,
-    /// The whole state after an entry.
+    /// A snapshot of the whole store after a raft entry.
     Base,
 }
 
-/// The state just after an entry.
+/// A point in the store's history: just after the raft entry `index` was applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moment {
     pub index: Index,
@@ -49,9 +49,9 @@ pub struct Piece {
     /// The number of the history that the file belongs to, from 1. It increases when a member's history diverges.
     pub timeline: u64,
     pub kind: Kind,
-    /// The first entry in a log. A base has the index of its last entry here.
+    /// Index of a log file's first entry. For a base snapshot, the index of the last entry that it includes.
     pub first: Index,
-    /// The state after the last entry.
+    /// Index, revision and time of the file's last entry.
     pub end: Moment,
 }
 
@@ -89,7 +89,7 @@ impl Piece {
     }
 }
 
-/// A moment to restore.
+/// The point in the store's history that a restore must reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     /// The end of the archive.
@@ -100,12 +100,12 @@ pub enum Target {
     Time(Time),
 }
 
-/// Consecutive moments that can all be restored.
+/// A range of history that can be restored at any entry: a base snapshot, and the files that follow it without a gap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// The span's bases, oldest first; at least one.
+    /// The base snapshots in this range of history, oldest first; at least one.
     bases: Vec<Piece>,
-    /// The span's logs, oldest first.
+    /// The log files in this range of history, oldest first.
     logs: Vec<Piece>,
 }
 
@@ -122,7 +122,7 @@ impl Span {
         self.newest().end
     }
 
-    /// The last file.
+    /// The file that has the last entry of this range of history.
     pub fn newest(&self) -> Piece {
         let base = self.newest_base();
         self.logs.last().copied().filter(|log| log.end.index > base.end.index).unwrap_or(base)
@@ -136,7 +136,7 @@ impl Span {
         *self.bases.first().expect("invariant: a span has a base")
     }
 
-    /// The files from the newest base that satisfies `is_before` to the end.
+    /// The newest base snapshot that satisfies `is_before`, or else the oldest one, and the log files after it.
     pub(super) fn files_from(&self, is_before: impl Fn(Moment) -> bool) -> (Piece, Vec<Piece>) {
         let base = self.bases.iter().rev().find(|base| is_before(base.end));
         let base = base.copied().unwrap_or(self.base());
@@ -145,15 +145,14 @@ impl Span {
     }
 }
 
-/// Why a moment cannot be restored.
+/// Why the requested revision or time cannot be restored.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum NotArchived {
-    /// There is no base.
     #[error(
         "the archive has no complete base yet, or its file is missing, so nothing can be restored from it"
     )]
     Nothing,
-    /// The archive has a later file than the end of its newest span, or had one.
+    /// A file is missing, so the archive cannot be restored up to its newest known entry.
     #[error(
         "the archive lacks a file: it goes up to revision {} ({}), but nothing after revision {} of {} (entry {}) can be \
          restored. Copy the missing file, or wait if the member is writing a base, or choose the last complete state with \
@@ -161,18 +160,18 @@ pub enum NotArchived {
         newest.end.revision, newest.name(), reached.revision, reached.time, reached.index, reached.revision
     )]
     Incomplete { reached: Moment, newest: Piece },
-    /// No span has the revision.
+    /// The requested revision is outside of all ranges that can be restored.
     #[error("revision {revision} is not in the archive, which has revisions {}", list(spans))]
     Revision {
         revision: Revision,
-        /// First and last revision of each span.
+        /// First and last revision of each range that can be restored.
         spans: Vec<(Revision, Revision)>,
     },
-    /// No span has the time.
+    /// The requested time is outside of all ranges that can be restored.
     #[error("the state of {time} is not in the archive, which has times {}", list(spans))]
     Time {
         time: Time,
-        /// First and last time of each span.
+        /// First and last time of each range that can be restored.
         spans: Vec<(Time, Time)>,
     },
 }
@@ -210,7 +209,7 @@ impl Catalogue {
         &self.0
     }
 
-    /// All moments that can be restored, oldest first.
+    /// The ranges of history that can be restored, oldest first.
     pub fn spans(&self) -> Vec<Span> {
         let mut spans: Vec<Span> = Vec::new();
         for base in self.0.iter().filter(|piece| piece.kind == Kind::Base) {
@@ -236,7 +235,7 @@ impl Catalogue {
         spans
     }
 
-    /// The files to read for a moment: a base, and the logs after it. `last` is a file that the archive is known to have had.
+    /// The files that restore `target`: a base snapshot, and the logs after it. `last` is a file that the archive once had.
     pub fn plan(
         &self,
         target: Target,
@@ -244,7 +243,7 @@ impl Catalogue {
     ) -> Result<(Piece, Vec<Piece>), NotArchived> {
         let spans = self.spans();
         let Some(newest) = spans.last() else { return Err(NotArchived::Nothing) };
-        // The end of the newest span is the newest state only if no file comes after it.
+        // A file after the newest restorable entry shows that another file is missing, so the archive is incomplete.
         let reached = newest.end();
         let is_later =
             |piece: &Piece| (piece.timeline, piece.end.index) > (newest.timeline(), reached.index);
@@ -265,7 +264,7 @@ impl Catalogue {
                     revision,
                     spans: spans.iter().map(bounds).collect(),
                 })?;
-                // A base of that very revision may have later changes, such as a compaction.
+                // Choose a base snapshot of an earlier revision: one of `revision` may include a later compaction.
                 Ok(span.files_from(|base| base.revision < revision))
             }
             Target::Time(time) => {
@@ -283,8 +282,8 @@ impl Catalogue {
         }
     }
 
-    /// The newest timeline whose files go from before `revision` to after it. If one of them is missing, an older timeline is no
-    /// substitute: there the revision has other data.
+    /// The newest timeline (branch of history) whose files enclose `revision`. Even if it lacks a file, an older timeline is no
+    /// substitute, because it has other data at that revision.
     fn timeline_of(&self, revision: Revision) -> Option<u64> {
         let mut timelines = self.0.chunk_by(|one, other| one.timeline == other.timeline);
         let found = timelines.rfind(|pieces| {
@@ -326,7 +325,7 @@ impl FromIterator<Piece> for Catalogue {
     }
 }
 
-/// The sort key of files. A log comes before the base of its last entry.
+/// The sort key of archive files. A log sorts before a base snapshot that ends with the same entry.
 fn order(piece: &Piece) -> (u64, Index, Kind) {
     (piece.timeline, piece.end.index, piece.kind)
 }

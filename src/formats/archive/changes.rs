@@ -14,7 +14,7 @@ use super::catalogue::{Moment, Span, Target};
 use super::restore::{RestoreError, Restored};
 use super::time::Time;
 
-/// The moments whose changes are wanted: those within both the range of revisions and the range of times.
+/// Selects the changes to list: those within both a range of revisions and a range of times.
 #[derive(Clone, Debug)]
 pub struct Window {
     pub revisions: RangeInclusive<Revision>,
@@ -22,7 +22,7 @@ pub struct Window {
 }
 
 impl Window {
-    /// Whether entries of the span may have wanted changes.
+    /// Whether the entries of `span` may have changes within the selected revisions and times.
     pub fn overlaps(&self, span: &Span) -> bool {
         let (begin, end) = (span.begin(), span.end());
         begin.revision < end.revision.min(*self.revisions.end())
@@ -30,7 +30,7 @@ impl Window {
             && !self.begins_after(end)
     }
 
-    /// Whether all changes up to this moment are unwanted.
+    /// Whether the selected revisions or times begin after `moment`.
     pub fn begins_after(&self, moment: Moment) -> bool {
         moment.revision < *self.revisions.start() || moment.time < *self.times.start()
     }

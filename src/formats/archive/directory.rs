@@ -33,7 +33,7 @@ pub enum OpenError {
         directory.display(), theirs.member, theirs.cluster, own.member, own.cluster
     )]
     OtherOwner { directory: PathBuf, theirs: Owner, own: Owner },
-    /// The system's error, or an unreadable owner.
+    /// An I/O error in the directory, or an unreadable `owner.json`.
     #[error("{_0}{}", ownership::explain(_1, _0))]
     Unusable(#[source] Error, PathBuf),
 }
@@ -51,9 +51,9 @@ struct Record {
 pub struct Directory {
     pub(super) path: PathBuf,
     pub(super) owner: Owner,
-    /// The complete files at the start.
+    /// The complete files that the directory had when it was opened.
     pub(super) catalogue: Catalogue,
-    /// Holds the lock until it is dropped.
+    /// The open file `archive.lock`. Dropping it unlocks the directory.
     _lock: File,
 }
 
@@ -94,7 +94,6 @@ fn check_owner(directory: &Path, own: Owner) -> Result<bool, OpenError> {
     }
 }
 
-/// The directory's owner, if it has one.
 fn read_owner(directory: &Path) -> Result<Option<Owner>, Error> {
     let path = directory.join(OWNER);
     let bytes = match fs::read(&path) {

@@ -94,7 +94,7 @@ pub struct Record {
     /// The entry's index, with the revision and the time after it was applied.
     pub moment: Moment,
     pub term: Term,
-    /// The requests: see [`store::command`](urd_store::command).
+    /// The entry's requests, in the encoding of [`store::command`](urd_store::command).
     pub batch: Bytes,
 }
 
@@ -138,7 +138,7 @@ pub(super) fn encode_head(
     head
 }
 
-/// Checks that a head matches the file's name, and returns the owner.
+/// Checks that a file's header matches its name, and returns the member that wrote the file.
 pub(super) fn decode_head(
     head: &[u8; HEAD_BYTES],
     piece: &Piece,
@@ -203,7 +203,7 @@ pub(super) fn decode_record(head: &[u8; RECORD_HEAD_BYTES], batch: Vec<u8>) -> O
     is_whole.then(|| Record { moment, term, batch: batch.into() })
 }
 
-/// The end of a log: the number of records, and the last one.
+/// Encodes the trailer of a log file: the number of records, and the position of the last one.
 pub(super) fn encode_end(records: u64, last: Moment, term: Term) -> [u8; END_BYTES] {
     let mut end = [0; END_BYTES];
     end[..8].copy_from_slice(&END_MAGIC);

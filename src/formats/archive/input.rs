@@ -12,7 +12,7 @@ use super::file::{
     record_bytes,
 };
 
-/// The content of a file or an object.
+/// The content of an archive file, on disk or in an S3 bucket.
 pub(super) trait Input: Read + Seek {}
 
 impl<T: Read + Seek> Input for T {}
@@ -26,7 +26,7 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Begins to read the file of `piece`. Returns the reader, and the owner that the file names.
+    /// Checks the header of an archive file. Returns a reader of the rest, and the member that wrote the file.
     pub(super) fn open(
         (path, mut file): (PathBuf, Box<dyn Input>),
         piece: &Piece,
@@ -59,7 +59,7 @@ impl Reader {
         Ok(bytes)
     }
 
-    /// The next chunk of a base; `None` after the last one.
+    /// The next chunk of a base snapshot; `None` after the last one.
     pub(super) fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, Error> {
         if self.left == 0 {
             return Ok(None);
@@ -68,7 +68,7 @@ impl Reader {
         self.read_bytes(length).map(Some)
     }
 
-    /// Checks that the chunks of a base end with the file, without reading them.
+    /// Checks that the last chunk of a base snapshot ends where the file ends. Reads only the chunks' lengths.
     pub(super) fn skip_chunks(&mut self) -> Result<(), Error> {
         loop {
             let length = u32::from_le_bytes(self.read()?);
@@ -90,12 +90,12 @@ pub(super) struct LogReader {
     pub(super) source: Reader,
     next: Index,
     records: u64,
-    /// The last entry.
+    /// The position and term of the log file's last entry, from its trailer.
     pub(super) end: (Moment, Term),
 }
 
 impl LogReader {
-    /// Begins to read the file of `piece`. Returns the reader, and the owner that the file names.
+    /// Checks the header and trailer of a log file. Returns a reader of its entries, and the member that wrote the file.
     pub(super) fn open(
         file: (PathBuf, Box<dyn Input>),
         piece: &Piece,

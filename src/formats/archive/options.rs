@@ -7,11 +7,11 @@ use urd_base::limits::{ARCHIVE_RETRY_MAX, ARCHIVE_RETRY_MIN};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// `--archive-dir`.
+    /// `--archive-dir`: the directory that gets the archive's files.
     pub directory: PathBuf,
-    /// `--archive-interval`: the most that a crash loses of the archive.
+    /// `--archive-interval`: how often a log file is completed. A crash loses at most this much of the archive.
     pub interval: Duration,
-    /// `--archive-retention`; zero keeps everything.
+    /// `--archive-retention`: how far back restores must reach. Zero keeps all files.
     pub retention: Duration,
 }
 

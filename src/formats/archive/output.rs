@@ -17,7 +17,7 @@ use super::file::{self, Error, Owner, Record};
 const DRAFT: &str = ".new";
 const LOG_DRAFT: &str = "log";
 const BASE_DRAFT: &str = "base";
-/// Files are synced in pieces of this size, so that a log write on the same disk does not wait for all of it.
+/// Bytes between two syncs of an archive file, so that a WAL write on the same disk never waits for a whole file.
 const FLUSH_BYTES: u64 = 4 * MIB as u64;
 
 /// A file that is being written. It gets its name when it is complete. If it is dropped before, it is removed.
@@ -33,7 +33,7 @@ impl Draft {
     /// Begins a file in `directory`, and preallocates `bytes` where the file system can do that.
     fn begin(directory: &Path, name: &str, bytes: u64) -> Result<Self, Error> {
         let path = directory.join(format!("{name}{DRAFT}"));
-        // Only its owner may read it, because it contains password hashes.
+        // Only the file's owner may read it, because the archive contains password hashes.
         let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
         let file = file.map_err(Error::io("create", &path))?;
         let draft =
@@ -63,7 +63,7 @@ impl Draft {
         synced.map_err(Error::io("make durable", &self.path))
     }
 
-    /// Makes the file durable under the name of `piece`. Returns the piece and its length.
+    /// Syncs the file, and renames it as `piece` describes. Returns `piece` and the file's length.
     fn finish(mut self, directory: &Path, piece: Piece) -> Result<(Piece, u64), Error> {
         self.sync()?;
         let io = |action| Error::io(action, &self.path);
@@ -81,13 +81,13 @@ impl Draft {
 impl Drop for Draft {
     fn drop(&mut self) {
         if !self.is_named {
-            // The next start removes the file if this fails.
+            // An error is ignored: the member's next start removes incomplete files.
             fs::remove_file(&self.path).ok();
         }
     }
 }
 
-/// Whether the member is writing a base, or was when it crashed.
+/// Whether the member is writing a base snapshot, or was when it crashed.
 pub(super) fn has_base_draft(directory: &Path) -> bool {
     directory.join(format!("{BASE_DRAFT}{DRAFT}")).exists()
 }
@@ -105,7 +105,6 @@ pub(super) fn remove_drafts(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A log that is being written.
 pub(super) struct LogWriter {
     draft: Draft,
     piece: Piece,
@@ -127,7 +126,7 @@ impl LogWriter {
         Ok(Self { draft, piece, term: Term(0), records: 0 })
     }
 
-    /// Appends the next entry. `end` is the state after it.
+    /// Appends the next entry. `end` has the index, revision and time after that entry.
     pub(super) fn append(&mut self, record: &Record, end: Moment) -> Result<(), Error> {
         self.draft.write(&file::encode_record(record))?;
         self.draft.write(&record.batch)?;
@@ -147,14 +146,14 @@ impl LogWriter {
     }
 }
 
-/// A base that is being written.
+/// Writes the file of a base snapshot.
 pub(super) struct BaseWriter {
     draft: Draft,
     pub(super) piece: Piece,
 }
 
 impl BaseWriter {
-    /// Begins the base `piece`, which will be about `bytes` long.
+    /// Begins the file of a base snapshot, which will be about `bytes` long.
     pub(super) fn begin(
         directory: &Path,
         owner: Owner,
@@ -174,7 +173,7 @@ impl BaseWriter {
         self.draft.write(chunk)
     }
 
-    /// Completes the base. Returns the file and its length.
+    /// Completes the base snapshot. Returns the file's description and length.
     pub(super) fn finish(self, directory: &Path) -> Result<(Piece, u64), Error> {
         self.draft.finish(directory, self.piece)
     }

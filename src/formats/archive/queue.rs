@@ -36,7 +36,7 @@ impl Needed {
     }
 
     fn get(&self) -> Option<Index> {
-        // No entry has index 0.
+        // The value 0 stands for `None`, since no entry has index 0.
         Some(Index(self.0.load(Relaxed))).filter(|index| index.0 > 0)
     }
 }
@@ -47,7 +47,7 @@ impl Queue {
         self.needed.get()
     }
 
-    /// Queues an applied entry. `revision` is the newest one after it, if known.
+    /// Queues an applied entry. `revision` is the store's revision after the entry, if known.
     pub fn push(&self, index: Index, term: Term, revision: Option<Revision>, batch: Bytes) {
         let bytes = batch.len() + ENTRY_BYTES;
         let revision = revision.unwrap_or(UNKNOWN);

@@ -22,12 +22,12 @@ pub enum RestoreError {
     /// A file of the archive cannot be read.
     #[error(transparent)]
     File(#[from] file::Error),
-    /// The base is damaged, or the new files cannot be written.
+    /// The base snapshot is damaged, or the files of the restored store cannot be written.
     #[error(transparent)]
     Storage(#[from] Failure),
     #[error("the base is not one of a store: {0}")]
     Store(#[from] Fault),
-    /// The state is incomplete.
+    /// The requested state is incomplete, because a migration was still copying the data.
     #[error(
         "at {0} the cluster was copying the data of an etcd, and did not have all of them: choose a later revision or time"
     )]
@@ -35,7 +35,7 @@ pub enum RestoreError {
 }
 
 pub struct Restored<D: Disk> {
-    /// The restored store. `restore` returns it published.
+    /// The restored store. After `restore`, its view includes all restored entries.
     pub store: Store,
     /// The store's directory.
     disk: D,
@@ -44,7 +44,7 @@ pub struct Restored<D: Disk> {
     pub owner: Owner,
 }
 
-/// The files to read for `target`: a base, and the logs after it.
+/// The files that restore `target`: a base snapshot, and the logs after it.
 pub fn plan(archive: &Source, target: Target) -> Result<(Piece, Vec<Piece>), RestoreError> {
     Ok(archive.catalogue().plan(target, archive.last)?)
 }
@@ -59,13 +59,13 @@ pub fn check_files(archive: &Source) -> Result<(), RestoreError> {
             Kind::Base => Reader::open(file, piece).and_then(|(mut base, _)| base.skip_chunks()),
         });
         match checked {
-            // The member has removed an old file meanwhile.
+            // Skip a file that is gone: the running member has removed it as expired since the listing.
             Err(file::Error::Io { source, .. })
                 if source.kind() == std::io::ErrorKind::NotFound => {}
             checked => checked?,
         }
     }
-    // Until a base is complete, the logs after it cannot be restored. It may have been completed since the listing.
+    // Accept logs whose base snapshot is still being written. List again before failing: it may just have been completed.
     match (plan(archive, Target::Newest), archive.directory()) {
         (Err(_), _) if pieces.is_empty() => Ok(()),
         (Err(_), Some(directory)) if output::has_base_draft(directory) => Ok(()),
@@ -95,7 +95,7 @@ pub async fn restore<D: Disk>(
 }
 
 impl<D: Disk> Restored<D> {
-    /// Imports a base into the empty directory `disk`.
+    /// Imports a base snapshot into the empty directory `disk`.
     pub(super) async fn of_base(
         archive: &Source,
         base: &Piece,
@@ -152,7 +152,7 @@ impl<D: Disk> Restored<D> {
         Ok(true)
     }
 
-    /// Applies an entry up to revision `until`. True if that is reached.
+    /// Applies an entry's requests up to revision `until`. Returns whether that revision is reached.
     fn apply(&mut self, record: &Record, until: Revision) -> Result<bool, String> {
         let Record { moment, term, batch } = record;
         let index = moment.index;
@@ -170,13 +170,13 @@ impl<D: Disk> Restored<D> {
                 moment.revision
             ));
         }
-        // The entry begins with a later revision and has changed nothing, so the state is of an earlier time.
+        // Keep the previous entry's time if the restore stopped before this entry had changed the revision.
         let time = if is_done && revision == before { self.moment.time } else { moment.time };
         self.moment = Moment { revision, time, ..*moment };
         Ok(is_done)
     }
 
-    /// Ends a migration that was under way at that moment, so that the store takes writes and its leases expire.
+    /// Ends a migration that is under way in the restored state, so that the store takes writes and its leases expire.
     fn end_migration(&mut self) -> Result<(), RestoreError> {
         let steps = match (self.store.mirror(), self.store.hold()) {
             (Some(&Mirror { revision, .. }), _) => vec![

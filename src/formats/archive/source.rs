@@ -11,10 +11,10 @@ use super::file::Error;
 use super::input::Input;
 use super::last;
 
-/// The archive as it was listed when it was opened.
+/// An archive that is open for reading, with the files that it had when it was opened.
 pub struct Source {
     backend: Backend,
-    /// The newest file of a member that has stopped.
+    /// The archive's newest file, as the member recorded it at shutdown. `None` while the member runs.
     pub(super) last: Option<Piece>,
 }
 
@@ -36,7 +36,7 @@ impl Source {
                 last: None,
             });
         }
-        // Read first: the listing then has the file that it names, even if the member stops meanwhile.
+        // Read the file `last` before listing, so that the listing includes the file it names even if the member stops meanwhile.
         let last = last::read(place);
         let catalogue = Catalogue::read(place).map_err(Error::io("read the archive", place))?;
         Ok(Self { backend: Backend::Directory(place.to_owned(), catalogue), last })
@@ -64,7 +64,7 @@ impl Source {
     }
 }
 
-/// Returns the path of a piece in a directory, and its content.
+/// Opens the archive file `piece` in `directory`. Returns its path and its content.
 pub(super) fn read_file(
     directory: &Path,
     piece: &Piece,

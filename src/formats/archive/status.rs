@@ -12,9 +12,9 @@ use super::catalogue::Moment;
 pub struct Status {
     /// Whether this member has an archive.
     pub is_on: AtomicBool,
-    /// Whether writing fails.
+    /// Whether the archiver currently fails to write.
     pub is_failing: AtomicBool,
-    /// Number of gaps.
+    /// How often the archive has lost entries, and so needed a new base snapshot.
     pub gaps: AtomicU64,
     /// The newest revision that can be restored.
     pub revision: AtomicI64,

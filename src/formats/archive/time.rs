@@ -7,7 +7,7 @@ use chrono::{DateTime, NaiveDateTime, Utc};
 
 /// RFC 3339, with milliseconds.
 const FORMAT: &str = "%FT%T%.3fZ";
-/// The form in file names.
+/// The format of times in the names of archive files.
 const COMPACT: &str = "%Y%m%dT%H%M%S%.3fZ";
 /// The end of the year 9999. Later times are printed as this one.
 const LAST: u64 = 253_402_300_799_999;
@@ -17,7 +17,6 @@ const LAST: u64 = 253_402_300_799_999;
 pub struct Time(pub u64);
 
 impl Time {
-    /// The clock of this machine.
     pub fn now() -> Self {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
@@ -39,10 +38,10 @@ impl Time {
         self.text(COMPACT)
     }
 
-    /// Reads [`Time::compact`].
+    /// Parses a time as in file names: `20260301T120000.000Z`.
     pub(crate) fn parse_compact(text: &str) -> Option<Self> {
         let time = NaiveDateTime::parse_from_str(text, COMPACT).ok()?;
-        // chrono also accepts shorter forms.
+        // Accept only a text that prints back the same, because chrono also parses shorter forms.
         Self::of(time.and_utc()).filter(|time| time.compact() == text)
     }
 

@@ -27,7 +27,7 @@ use super::source::read_file;
 use super::status::Status;
 use super::time::Time;
 
-/// Chunks of a base, 512 KiB each, that are written in one step.
+/// Chunks of a base snapshot, 512 KiB each, that are written before the queue of entries is served again.
 const CHUNKS_PER_STEP: usize = 8;
 
 pub(super) struct Writer {
@@ -36,21 +36,21 @@ pub(super) struct Writer {
     status: Arc<Status>,
     needed: Needed,
     timeline: u64,
-    /// The next entry that the archive needs. `None`: it needs a new base.
+    /// The next entry that the archive needs. `None` if it needs a new base snapshot first.
     next: Option<Index>,
     /// The last entry that was appended to the archive.
     last: (Moment, Term),
-    /// Whether a complete base and the logs after it have all entries before [`Writer::next`].
+    /// Whether a complete base snapshot and the logs after it have all entries before [`Writer::next`].
     has_base: bool,
     /// The log that is being written, once it has an entry.
     log: Option<LogWriter>,
     /// When the last log was completed.
     completed: Instant,
-    /// The base that is being written.
+    /// The base snapshot that is being written: its source and its file.
     base: Option<(Export, BaseWriter)>,
-    /// Lengths of the newest base, and of the logs after it.
+    /// Lengths of the newest base snapshot, and of all logs after it.
     bytes: (u64, u64),
-    /// The earliest time for a new base.
+    /// After an error, the earliest time to begin another base snapshot.
     retry: Option<Instant>,
     /// When old files were last removed.
     expired: Option<Instant>,
@@ -88,19 +88,20 @@ impl Writer {
         writer
     }
 
-    /// Finds the last entry in the archive.
+    /// Finds the archive's last entry, and makes the writer continue after it.
     fn resume(&mut self) -> Result<(), Error> {
         let spans = self.directory.catalogue.spans();
         let mut spans = spans.iter().rev().take_while(|span| span.timeline() == self.timeline);
         let Some(newest) = spans.next() else { return Ok(()) };
-        // A crash may have left a base without the entries before it. The member's log still has them.
+        // A crash may have left a base snapshot without the entries before it. So if no log follows the newest one, continue the
+        // previous range of history: the member's raft log still has the missing entries.
         let span =
             if newest.end() == newest.begin() { spans.next().unwrap_or(newest) } else { newest };
         let path = &self.directory.path;
         let last = span.newest();
         let term = match last.kind {
             Kind::Log => LogReader::open(read_file(path, &last)?, &last)?.0.end.1,
-            // The base's term is not known here. With the highest term, `compare` accepts all entries up to the base.
+            // A base snapshot's name has no term. With the highest term, `compare` accepts all entries up to the snapshot.
             Kind::Base => Term(u64::MAX),
         };
         let base = newest.newest_base();
@@ -173,7 +174,7 @@ impl Writer {
     /// Appends the next entry to the log.
     fn append(&mut self, mut record: Record, now: Instant) {
         let (last, term) = (self.last.0, record.term);
-        // The clock may have been set back.
+        // Keep the times in the archive from falling, even if the clock was set back.
         record.moment.time = record.moment.time.max(last.time);
         let mut moment = record.moment;
         if moment.revision == UNKNOWN {
@@ -216,7 +217,7 @@ impl Writer {
         self.timeline += 1;
     }
 
-    /// Records a gap in the archive: entries are missing until there is a new base.
+    /// Records a gap in the archive: entries are missing until there is a new base snapshot.
     fn lose(&mut self, why: &str) {
         tracing::warn!(after = %self.last.0.index, "the archive has a gap: {why}; it continues with a new base");
         self.status.gaps.fetch_add(1, Relaxed);
@@ -224,10 +225,9 @@ impl Writer {
         self.next = None;
     }
 
-    /// Begins a new base from `view`.
+    /// Starts the archive anew at `view`: begins a base snapshot, and expects the entry after it.
     fn begin(&mut self, view: &View, time: Time, now: Instant) {
-        // A base in progress is completed first. Otherwise there would be none if entries come faster than they can be
-        // archived.
+        // Never abandon a base snapshot in progress: if entries came too fast to be archived, none would ever be completed.
         if view.applied() == Index(0) || self.base.is_some() {
             return;
         }
@@ -240,8 +240,8 @@ impl Writer {
         }
     }
 
-    /// Whether the logs since the newest base are long, in bytes or in time. Once that base is older than the retention, the
-    /// files before it can be removed.
+    /// Whether the logs since the newest base snapshot are large or old enough to write another one. Old files can be removed
+    /// only once a later base snapshot is older than the retention.
     fn is_base_due(&self, time: Time) -> bool {
         let (base, logs) = self.bytes;
         let pieces = self.directory.catalogue.pieces().iter();
@@ -270,7 +270,7 @@ impl Writer {
         }
     }
 
-    /// Writes the next part of the base in progress. False if there is none.
+    /// Writes the next chunks of the base snapshot in progress. False if there is none.
     pub(super) fn write_base(&mut self, now: Instant) -> bool {
         for _ in 0..CHUNKS_PER_STEP {
             let Some((mut export, mut base)) = self.base.take() else { return false };
@@ -295,7 +295,7 @@ impl Writer {
         self.bytes = (bytes, 0);
         self.retry = None;
         self.status.is_failing.store(false, Relaxed);
-        // A base that was begun before a gap is kept, but the entries after the gap do not follow it.
+        // If the archive got a gap while the base snapshot was written, later entries cannot be restored from that snapshot.
         self.has_base = self.next.is_some();
         let newest = self.directory.catalogue.spans().last().map(Span::end);
         self.status.complete(newest.unwrap_or(piece.end));
@@ -327,7 +327,7 @@ impl Writer {
         }
     }
 
-    /// Gives up the base after an error. Entries can still follow an older one.
+    /// Gives up the base snapshot in progress after an error. The log continues if it follows an older one.
     fn fail_base(&mut self, error: &Error, now: Instant) {
         if !self.has_base {
             return self.fail(error, now);

@@ -22,21 +22,21 @@ use serde::{Deserialize, Serialize};
 
 use super::{Error, hex};
 
-/// All changes of all keys, in the order of revisions.
+/// The bucket with all changes of all keys, in the order of revisions.
 pub const KEY: &str = "key";
 pub const LEASE: &str = "lease";
-/// Whether authentication is enabled, and its revision.
+/// The bucket that says whether authentication is enabled, and has the auth revision.
 pub const AUTH: &str = "auth";
 pub const AUTH_USERS: &str = "authUsers";
 pub const AUTH_ROLES: &str = "authRoles";
 pub const ALARM: &str = "alarm";
 pub const MEMBERS: &str = "members";
 pub(crate) const MEMBERS_REMOVED: &str = "members_removed";
-/// The cluster version.
+/// The bucket with the cluster version.
 pub const CLUSTER: &str = "cluster";
-/// Positions of the database: last entry, compactions, format.
+/// The bucket with the last applied entry, the compacted revisions and the storage version.
 pub const META: &str = "meta";
-/// Urd's own records.
+/// The bucket with the keys of the v2 API, which only Urd writes and reads.
 pub const URD: &str = "urd";
 
 /// Keys in the bucket `auth`.
@@ -47,7 +47,7 @@ pub mod auth {
 
 /// Keys in the bucket `cluster`.
 pub mod cluster {
-    /// Key of the cluster version. Since etcd 3.5.
+    /// Key of the cluster version, whose value is like `3.6.0`.
     pub const VERSION: &[u8] = b"clusterVersion";
 }
 
@@ -152,7 +152,7 @@ fn take_bytes<'a>(message: &mut &'a [u8]) -> Option<&'a [u8]> {
 }
 
 fn take_number(message: &mut &[u8]) -> Option<i64> {
-    // Two's complement, as protobuf has it.
+    // protobuf encodes an `int64` as the varint of its two's complement.
     Some(decode_varint(message).ok()?.cast_signed())
 }
 
@@ -197,7 +197,7 @@ pub struct Member {
     pub client_urls: Vec<String>,
 }
 
-/// Go writes an empty list as `null`.
+/// Reads a list of strings, and `null` as an empty one, which is how Go writes a nil slice.
 fn list_or_null<'de, D: serde::Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Vec<String>, D::Error> {

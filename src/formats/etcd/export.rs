@@ -21,13 +21,12 @@ use urd_store::{Block, ChangePlace, Measure, Table, View};
 use super::bolt::write::{Bucket, ENTRIES_MAX, Layout, Leaf, LeafPage};
 use super::buckets::{self, ChangeKey};
 
-/// The version of the format. etcd 3.7 has the same one, but an etcd 3.6 does not start with a database of version 3.7.
+/// The storage version of exported databases. etcd 3.7 has the same format, but etcd 3.6 refuses a database marked 3.7.
 pub const STORAGE_VERSION: &str = "3.6.0";
 
 /// Length limit of a leaf, unless a single entry is longer.
 const LEAF_BYTES: u64 = 64 * 1024;
-/// Leaves are joined to pieces of up to this length, and longer ones are divided.
-/// Many gRPC clients accept messages of up to 4 MiB.
+/// Length limit of a piece of the snapshot's stream. Many gRPC clients accept messages of up to 4 MiB.
 const PIECE_BYTES_MAX: usize = 1024 * 1024;
 /// Length of the longest key in the bucket `key`.
 const CHANGE_KEY_BYTES: u64 = 18;
@@ -41,7 +40,7 @@ enum Source {
     Listed(Vec<(Vec<u8>, Vec<u8>)>),
 }
 
-/// A bucket whose leaves are being measured.
+/// A bucket of the snapshot, with the sizes of its leaf pages as far as they are computed.
 #[derive(Debug)]
 struct Measured {
     name: &'static str,
@@ -56,16 +55,16 @@ pub fn to_bytes(view: View) -> BytesMut {
     whole
 }
 
-/// A snapshot whose length is not yet known.
+/// The first phase of an export, which computes the length of each leaf page, and so of the snapshot.
 #[derive(Debug)]
 pub struct Plan {
     view: View,
     changes: Measure,
     /// The snapshot's buckets, sorted by name.
     buckets: Vec<Measured>,
-    /// The next bucket to measure.
+    /// Index of the next bucket whose leaf sizes must be computed.
     next_bucket: usize,
-    /// The key at which measuring continues in `next_bucket`.
+    /// The key in `next_bucket` at which the computation of leaf sizes continues.
     next_key: Vec<u8>,
 }
 
@@ -94,14 +93,13 @@ impl Plan {
         Self { view, changes, buckets, next_bucket: 0, next_key: Vec::new() }
     }
 
-    /// Omits v2's keys, for a database with a `.snap` file, which has them. An etcd with the v2 API changes them there, not in
-    /// the database.
+    /// Omits v2's keys, for a data directory that has them in a `.snap` file. etcd would not update a copy in the database.
     pub fn without_v2(mut self) -> Self {
         self.buckets.retain(|bucket| bucket.name != buckets::URD);
         self
     }
 
-    /// Measures about `records` records. True once the length is known.
+    /// Adds up the sizes of about `records` more records. Returns true once the snapshot's length is known.
     pub fn step(&mut self, records: usize) -> bool {
         let Some(bucket) = self.buckets.get_mut(self.next_bucket) else { return true };
         let Measured { source, leaves, .. } = bucket;
@@ -154,7 +152,7 @@ impl Plan {
         }
     }
 
-    /// Measures the snapshot without a pause, and returns its pieces.
+    /// Computes the snapshot's layout in one go, and returns the pieces of its stream.
     pub(super) fn into_pieces(mut self) -> impl Iterator<Item = BytesMut> {
         while !self.step(1 << 16) {}
         let mut export = self.finish();
@@ -219,7 +217,7 @@ pub struct Export {
     next_leaf: usize,
     /// The page number of the next leaf.
     next_page: u64,
-    /// Finished pages that are longer than a piece.
+    /// Encoded bytes that wait to be sent: the pages before the first leaf, or a leaf that is too long for one message.
     ready: Bytes,
     /// Bytes of the database still to come.
     remaining: u64,
@@ -228,7 +226,7 @@ pub struct Export {
 }
 
 impl Export {
-    /// Length of the next piece. `None` at the end.
+    /// Length of the next piece of the snapshot's stream. `None` at the end.
     pub fn next_bytes(&self) -> Option<usize> {
         if !self.ready.is_empty() {
             return Some(self.ready.len().min(PIECE_BYTES_MAX));
@@ -358,7 +356,7 @@ fn removed_members(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     removed.iter().map(|id| (buckets::member_key(id.0).into(), b"removed".to_vec())).collect()
 }
 
-/// The entries of the bucket `meta`. They must be listed here in the byte order of their keys.
+/// The keys and values of the bucket `meta`.
 fn meta(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     use buckets::meta;
     let (voters, learners) = view.members().conf();

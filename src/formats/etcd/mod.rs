@@ -47,7 +47,6 @@ pub enum Error {
     /// The file is of another kind, or lacks its beginning.
     #[error("not a database of etcd: {0}")]
     NotEtcd(String),
-    /// The file ends too early.
     #[error("cut short: {found} bytes, but its database has {expected}")]
     CutShort { found: u64, expected: u64 },
     /// A page of the database is invalid.
@@ -56,13 +55,13 @@ pub enum Error {
     /// A record in a bucket is invalid.
     #[error("damaged: bucket {bucket}, key {key}: {reason}")]
     Record { bucket: &'static str, key: String, reason: String },
-    /// The store's own check fails, which is a bug.
+    /// The restored store fails its consistency check, which is a bug.
     #[error(transparent)]
     Store(#[from] Fault),
-    /// The result cannot be written.
+    /// The checkpoint of the restored store cannot be written.
     #[error("write the checkpoint: {0}")]
     Write(io::Error),
-    /// The new revision would be out of range.
+    /// `--bump-revision` would raise the revision beyond the limit.
     #[error("the revision would be beyond {0}, the highest that a restored store may have")]
     BumpTooFar(u64),
     /// The file has no SHA-256 at its end.
@@ -84,7 +83,7 @@ pub struct Unreadable {
     pub source: io::Error,
 }
 
-/// The files in a directory whose names `is_wanted`, sorted.
+/// The files in a directory whose names satisfy `is_wanted`, sorted.
 fn files(directory: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>, Unreadable> {
     let list = || -> io::Result<Vec<PathBuf>> {
         let mut files = Vec::new();

@@ -27,7 +27,7 @@ pub enum Error {
     /// The directory is not empty.
     #[error("{} is not an empty directory: choose one that does not exist yet, or is empty", .0.display())]
     Taken(PathBuf),
-    /// The system's own error, as when the disk is full.
+    /// An I/O error, such as a full disk.
     #[error("cannot write {}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
 }
@@ -37,9 +37,9 @@ pub enum Error {
 pub struct RaftState {
     pub owner: Owner,
     pub term: u64,
-    /// The member that this one voted for in `term`, or 0.
+    /// The id of the candidate that the member voted for in its current term, or 0.
     pub vote: u64,
-    /// The entries after the store's last one.
+    /// The raft entries after the last one that the store has applied.
     pub tail: Vec<Entry>,
 }
 
@@ -66,7 +66,7 @@ pub fn write_with(
     building.push(".incomplete");
     let building = PathBuf::from(building);
     let failed = |source| Error::Io { path: directory.to_owned(), source };
-    // An earlier attempt may have been interrupted.
+    // Remove the incomplete directory that an interrupted attempt may have left.
     match fs::remove_dir_all(&building) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
         _ => {}

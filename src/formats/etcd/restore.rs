@@ -21,7 +21,7 @@ use super::Error;
 use super::bolt::read::Database;
 use super::buckets::{self, ChangeKey, KeyValue, Lease, auth, meta, refused};
 
-/// The lowest index of a restored store: members of a new cluster without data begin at 1.
+/// The lowest raft index of a restored store. Index 1 is that of a new cluster without data.
 const INDEX_MIN: u64 = 2;
 
 /// Builds a store from the contents of an etcd database; see [`Contents::build`].
@@ -62,7 +62,7 @@ impl From<Refused<Error>> for Error {
     }
 }
 
-/// Everything except the changes of keys.
+/// Reads the database's leases, alarms, users, roles and v2 keys.
 fn contents(database: &Database) -> Result<Contents, Error> {
     let mut contents = Contents::default();
     each(database, buckets::LEASE, |_, value| {
@@ -88,7 +88,7 @@ pub fn auth(database: &Database) -> Result<(bool, u64), Error> {
     Ok((database.get(buckets::AUTH, auth::ENABLED)? == Some(&[1]), revision.unwrap_or(0)))
 }
 
-/// The messages in a bucket, which may be missing.
+/// Decodes the values of a bucket as protobuf messages. A missing bucket counts as empty.
 pub fn messages<M: Message + Default>(
     database: &Database,
     name: &'static str,
@@ -101,7 +101,7 @@ pub fn messages<M: Message + Default>(
     Ok(messages)
 }
 
-/// Calls `add` for the records of a bucket, which may be missing.
+/// Calls `add` with each key and value of a bucket. A missing bucket counts as empty.
 fn each(
     database: &Database,
     name: &'static str,
@@ -119,7 +119,7 @@ fn decode<M: Message + Default>(message: &[u8]) -> Result<M, &'static str> {
     M::decode(message).map_err(|_| "not the message of this bucket")
 }
 
-/// A record of the bucket `key`; `None` for one without a key.
+/// Decodes a record of the bucket `key`. `None` for one with an empty user key, which `--bump-revision` leaves.
 pub fn change<'a>(key: &[u8], value: &'a [u8]) -> Result<Option<Change<'a>>, Error> {
     let refused = |reason| refused(buckets::KEY, key, reason);
     let at = ChangeKey::decode(key).ok_or_else(|| refused("not a revision"))?;
@@ -137,7 +137,7 @@ pub fn change<'a>(key: &[u8], value: &'a [u8]) -> Result<Option<Change<'a>>, Err
     Ok(Some(Change { revision: (at.main, at.sub), key: record.key, put }))
 }
 
-/// The position of the database as etcd reads it at its start, with `bump` added to the newest revision.
+/// The database's raft index, term and revisions as etcd reads them at its start, with `bump` added to the newest revision.
 pub fn position(database: &Database, bump: u64) -> Result<Position, Error> {
     let number = |key: &[u8]| match database.get(buckets::META, key)? {
         Some(value) => buckets::number(value)
@@ -155,7 +155,7 @@ pub fn position(database: &Database, bump: u64) -> Result<Position, Error> {
     };
     let finished_compaction = compaction(meta::FINISHED_COMPACTION)?;
     let mut compacted = compaction(meta::SCHEDULED_COMPACTION)?.max(finished_compaction);
-    // The newest changes may be deletions that a compaction has removed.
+    // The revision is at least the compacted one: the newest changes may be deletions that the compaction has removed.
     let mut revision = newest(database)?.max(Revision(1)).max(compacted.unwrap_or(Revision(1)));
     let (index, term) = (number(meta::CONSISTENT_INDEX)?, number(meta::TERM)?);
     if bump > 0 {

@@ -13,7 +13,6 @@ use thiserror::Error;
 use super::wal::message::{ConfState, Position};
 use super::{Unreadable, files, map};
 
-/// The suffix of file names.
 const SUFFIX: &str = ".snap";
 
 /// Why a `.snap` file cannot be read.
@@ -100,8 +99,8 @@ pub fn file_name(position: Position) -> String {
     format!("{:016x}-{:016x}{SUFFIX}", position.term, position.index)
 }
 
-/// The newest sound `.snap` file in a directory that has one of these positions, as etcd chooses it. Also returns the errors
-/// of damaged files.
+/// The newest undamaged `.snap` file whose index and term are among `positions`, as etcd chooses it. Also returns the errors of
+/// damaged files.
 pub fn newest(
     directory: &Path,
     positions: &[Position],
@@ -113,7 +112,7 @@ pub fn newest(
             Ok(snapshot) if positions.contains(&snapshot.position) => {
                 return Ok((Some(snapshot), damaged));
             }
-            // A crash happened between this file and its record in the log.
+            // Skip a `.snap` file that the WAL does not record: etcd has crashed between writing the two.
             Ok(_) => {}
             Err(reason) => damaged.push(Error::Damaged { path, reason }),
         }

@@ -58,7 +58,7 @@ pub struct Status {
 }
 
 impl Status {
-    /// Reads the whole database.
+    /// Computes the status by reading the whole database.
     pub fn of(database: &Database) -> Result<Self, Error> {
         let mut status = Self { total_size: database.database_bytes(), ..Self::default() };
         let mut live = HashSet::new();

@@ -50,7 +50,7 @@ pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Option
     if batch.origin().is_some_and(|origin| origin.v2_changes > 0) {
         return None;
     }
-    // The store has checked the permissions of the real caller.
+    // With authentication, etcd's entry names root as its caller: the store has checked the real caller's permissions.
     let auth = store.auth();
     let root = auth.is_enabled().then(|| Caller { user: "root".into(), revision: auth.revision() });
     let data = match &writes[..] {

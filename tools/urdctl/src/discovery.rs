@@ -2,14 +2,14 @@
 
 use urd_client::dns::{self, Found, Server};
 
-/// The service of the members' client ports.
+/// The service name in the SRV records of the members' client ports.
 const SERVICE: &str = "etcd-client";
 
-/// A domain whose records name the servers.
+/// The settings for finding the servers in a domain's SRV records.
 #[derive(Clone, Debug)]
 pub struct Discovery {
     pub domain: String,
-    /// Distinguishes the clusters of a domain. May be empty.
+    /// `--discovery-srv-name`, which distinguishes the clusters of a domain. May be empty.
     pub name: String,
     /// Accept servers without TLS, and certificates for the server's host. Otherwise certificates must name the domain,
     /// as a false record could name any host.
@@ -26,7 +26,7 @@ impl Discovery {
     /// # Errors
     /// No server was found. The error has the reason.
     pub fn endpoints(&self) -> Result<Vec<String>, String> {
-        // In a separate thread, because the caller's may run tasks of tokio.
+        // Look up the SRV records in a separate thread, because the caller's thread may be running tokio's tasks.
         let found = std::thread::scope(|scope| {
             scope.spawn(|| dns::find(SERVICE, &self.name, &self.domain)).join()
         });

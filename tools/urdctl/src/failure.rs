@@ -13,7 +13,7 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    /// An error without its own exit code, such as a refused request.
+    /// A general failure with exit code 1, such as a refused request.
     pub(crate) fn error(text: impl Display) -> Failure {
         Failure::with_code(1, text)
     }
@@ -49,7 +49,7 @@ impl Failure {
         Failure { code, text: Some(text.to_string()) }
     }
 
-    /// Adds the failed step before the error.
+    /// Changes the error's text to `what (text)`, where `what` names the failed step.
     pub(crate) fn context(self, what: &str) -> Failure {
         Failure { text: self.text.map(|text| format!("{what} ({text})")), ..self }
     }

@@ -21,7 +21,7 @@ pub(crate) fn unquote(quoted: &[u8]) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Reads an escape after its backslash. Returns the text after it.
+/// Decodes the escape that follows a backslash, and appends it to `bytes`. Returns the rest of `text`.
 fn unescape<'a>(text: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
     let (&letter, mut rest) = text.split_first()?;
     let plain = match letter {
@@ -89,7 +89,7 @@ pub(crate) fn flag_bool(text: &str) -> Result<bool, String> {
     urd_base::values::boolean(text).map_err(refused)
 }
 
-/// A JSON string.
+/// Quotes `text` as a JSON string, with the escapes of Go's encoder.
 pub(crate) fn json_string(text: &str) -> String {
     let mut quoted = String::from("\"");
     text.chars().for_each(|character| push_json(&mut quoted, character));

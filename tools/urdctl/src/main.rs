@@ -56,7 +56,7 @@ enum Api {
     V3,
 }
 
-/// The API, and the arguments without its flag.
+/// The API version that `--api` or `ETCDCTL_API` chooses, and the arguments without `--api`.
 fn which_api(arguments: Vec<OsString>) -> Result<(Api, Vec<OsString>), Failure> {
     let mut named = std::env::var("ETCDCTL_API").ok().filter(|value| !value.is_empty());
     let mut rest = Vec::with_capacity(arguments.len());

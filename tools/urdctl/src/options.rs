@@ -12,11 +12,11 @@ use crate::failure::Failure;
 use crate::go;
 
 const PREFIX: &str = "ETCDCTL_";
-/// Variables that are not for flags.
+/// Environment variables that set no flag, and yet cause no warning.
 const NO_FLAGS: &[&str] = &["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
-// A command without arguments. They are parsed all the same, for etcdctl's error. A doc comment would become the help
-// text of the commands.
+// Collects the arguments of a command that takes none, to refuse them with etcdctl's error. This is no doc comment, because clap
+// would show it as help text.
 #[derive(Debug, Args)]
 pub(crate) struct NoArguments {
     #[arg(hide = true)]
@@ -30,7 +30,7 @@ impl NoArguments {
     }
 }
 
-// A command with the name of a role.
+// The arguments of a command that takes only a role's name.
 #[derive(Debug, Args)]
 pub(crate) struct RoleName {
     #[arg(value_name = "ROLE")]
@@ -105,7 +105,7 @@ pub(crate) fn check_environment(
     Ok(())
 }
 
-/// Prints help on standard output. Returns any other result as an error in etcdctl's form.
+/// Prints the help or version that clap reports as `error`. Returns a real parse error in etcdctl's form.
 pub(crate) fn parse_failure(error: &clap::Error, code: u8) -> Result<(), Failure> {
     let text = error.render().to_string();
     match error.kind() {

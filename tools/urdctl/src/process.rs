@@ -8,7 +8,7 @@ use std::process::{Command, ExitStatus};
 use crate::failure::Failure;
 use crate::go;
 
-/// Runs a program to its end, with `variables` added to the environment. Fails in Go's words if the program does not start.
+/// Runs a program to its end, with `variables` added to the environment. If it does not start, fails with Go's error text.
 pub(crate) fn run(
     words: &[OsString],
     variables: &[(&str, OsString)],

@@ -6,7 +6,7 @@ use urd_tools::login::{self, Secret};
 
 use crate::failure::Failure;
 
-/// Asks for an existing password. Like etcdctl, it also reads a pipe.
+/// Asks for an existing password. As in etcdctl, standard input may be a pipe.
 pub(crate) fn password(question: &str) -> Result<Secret, Failure> {
     login::ask_password(question)
         .map_err(|error| Failure::error(format!("failed to ask password: {error}")))

@@ -125,7 +125,7 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut impl Write) -> Result<()
         (None, Some(time)) => catalogue::Target::Time(check_time(&archive, time)?),
         (None, None) => catalogue::Target::Newest,
     };
-    // Check before anything is created.
+    // Check that the archive has the revision or time before any directory is created.
     plan(&archive, moment)?;
     let target = args.target.resolve()?;
     let place = target.data_dir.display().to_string();

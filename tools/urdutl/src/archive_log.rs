@@ -93,7 +93,7 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
 /// Creates a directory that is removed when it is dropped, and when a signal ends the program.
 pub(crate) fn create_scratch() -> io::Result<TempDir> {
     let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM])?;
-    // The data may have secrets.
+    // Only the owner may enter the temporary directory, because the restored data may have secrets.
     let private = Permissions::from_mode(0o700);
     let scratch = tempfile::Builder::new().prefix("urdutl-log-").permissions(private).tempdir()?;
     let path = scratch.path().to_owned();

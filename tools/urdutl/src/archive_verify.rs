@@ -74,7 +74,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         return Ok(writeln!(out, "HashKV is {hash}; --endpoints compares it with the cluster")?);
     };
     if theirs.compact_revision < restored.store.view().compacted().0 {
-        // For a compacted revision the cluster has sent the hash from before the compaction.
+        // The cluster's hash is from before a compaction that the archive has, so request the hash of its current state.
         theirs = request_hash(&client, 0)?;
         if theirs.hash_revision != revision {
             let reason = format!("the cluster has compacted revision {revision}: try again");

@@ -44,7 +44,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         let checked = check_entries(log, stamp.unwrap_or_default(), &mut faults);
         faults.record(checked)?;
     }
-    // The result of applying a log to damaged data means nothing.
+    // Apply the log only if no damage was found: on damaged data the result would mean nothing.
     if faults.0.is_empty()
         && let (Some(mut store), Some(log)) = (store, log)
     {
@@ -108,7 +108,7 @@ fn check_checkpoint(engine: Engine, out: &mut impl Write) -> Result<Store, Failu
     check_store(&store).map(|()| store)
 }
 
-/// Reads and decodes every entry. Checks that terms never fall, and that the last entry of the checkpoint has its term.
+/// Decodes every entry. Checks that terms never fall, and that log and checkpoint agree on the checkpoint's last term.
 fn check_entries(log: &Log, stamp: Stamp, faults: &mut Faults) -> Result<(), Failure> {
     let entries = log.entries();
     let mut last_term = 0;

@@ -29,7 +29,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         return Err(Failure::Unusable(format!("{place} has no member of Urd")));
     }
     if block_on(urd_engine::is_tree(&ReadOnlyDisk::new(&member.tree_dir)))? {
-        // An attempt may have been killed before it had removed all files.
+        // The data are already converted. Remove the files of the present format, which a killed attempt may have left.
         member.change_store(async |disk| Ok(urd_engine::remove_files(disk).await?))?;
     } else {
         let version = member.replayed()?.members().version();
@@ -41,7 +41,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         }
         let store = member.store()?;
         check_store(&store)?;
-        // Without a checkpoint, the log has everything.
+        // Convert only if there is a checkpoint. Without one, all data are in the log, which needs no conversion.
         if store.statistics().checkpoint > 0 {
             member.change_store(async |disk| Ok(storage::downgrade(disk, &store.view()).await?))?;
         }

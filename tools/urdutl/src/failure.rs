@@ -57,7 +57,7 @@ impl Failure {
 }
 
 impl From<io::Error> for Failure {
-    /// Only for errors of standard output. Other I/O errors need a context, such as a path.
+    /// Converts an error of writing to standard output. Other I/O errors need a context, such as a path.
     fn from(error: io::Error) -> Failure {
         Failure::Unusable(format!("cannot write the result: {error}"))
     }
@@ -129,6 +129,6 @@ pub(crate) fn is_etcdutl() -> bool {
 
 pub(crate) fn complain(text: &str) {
     let name = if is_etcdutl() && !text.starts_with("warning: ") { "Error" } else { "urdutl" };
-    // If this fails, the exit code still reports the error.
+    // A failed write to standard error is ignored: the exit code still reports the error.
     writeln!(io::stderr(), "{name}: {text}").ok();
 }

@@ -6,8 +6,8 @@
 //! codes, [`show`] prints requests, [`output`] prints documents. Commands that create a directory get its flags from
 //! [`target`].
 //!
-//! Only `defrag` and `revert` change existing data. A directory is locked against a server while a command runs. A server ends
-//! when it reads a damaged page. This program must not, so it verifies all pages of a checkpoint before it reads one.
+//! Only `defrag`, `downgrade` and `revert` change existing data. A directory is locked against a server while a command runs. A
+//! server ends when it reads a damaged page. This program must not, so it verifies all pages of a checkpoint before it reads one.
 
 mod archive;
 mod archive_location;

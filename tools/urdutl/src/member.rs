@@ -36,10 +36,10 @@ const DAMAGES_MAX: usize = 1000;
 
 pub(crate) type Log = Offline<ReadOnlyDisk>;
 
-/// A data directory. No server can open it until this is dropped.
+/// A member's data directory, locked against a server as long as this value lives.
 pub(crate) struct Member {
     data_dir: DataDir,
-    /// The directory with the identity.
+    /// The directory that has `identity.json`.
     path: PathBuf,
     pub(crate) log_dir: PathBuf,
     pub(crate) tree_dir: PathBuf,
@@ -72,8 +72,7 @@ impl Member {
         Ok(engine?)
     }
 
-    /// Changes the files of the store, and gives the new ones to the owner of its directory. The server's user may be another
-    /// one than this binary's.
+    /// Runs `change` on the store's files, then gives new files to the directory's owner: the server may run as another user.
     pub(crate) fn change_store(
         &self,
         change: impl AsyncFnOnce(&PlainDisk) -> Result<(), Failure>,

@@ -192,7 +192,7 @@ fn bounds(first: &[u8], end: &[u8]) -> String {
     format!("key={}{end}", key(first))
 }
 
-/// The number of comparisons, and the operations of both branches.
+/// The text of a transaction: the number of comparisons, and the operations of both branches.
 fn txn(request: &TxnRequest) -> String {
     let (compares, success) = (request.compare.len(), operations(&request.success));
     format!("txn compares={compares} then=[{success}] else=[{}]", operations(&request.failure))

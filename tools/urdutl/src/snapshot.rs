@@ -104,14 +104,14 @@ fn restore(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failure> {
         return Err(failed(etcd::Error::NoHash));
     }
     let member = NewMember::begin(target)?;
-    // The hash takes about as long as building the store.
+    // Verify the backup in a second thread, since hashing it takes about as long as building the store.
     let (checked, store) = thread::scope(|scope| {
         let check = scope.spawn(|| if is_checked { verify(&database) } else { database.check() });
         let store = member
             .build(|write| restore::build(&database, args.bump_revision, write).map_err(failed));
         (check.join().expect("invariant: a check does not panic"), store)
     });
-    // Damage that the check finds is the reason of any other error.
+    // Report a damaged backup first, since the damage explains any error in building the store.
     checked.map_err(failed)?;
     let store = store?;
     let view = store.view();

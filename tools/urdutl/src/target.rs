@@ -35,7 +35,7 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Checks the flags like a server's first start, and computes the same ids.
+    /// Checks the flags, and computes the ids of the member and the cluster, as a server does at its first start.
     pub(crate) fn resolve(&self) -> Result<new_member::Target, Failure> {
         let flag = |name: &str, value: &dyn AsRef<std::ffi::OsStr>| {
             let mut flag = OsString::from(format!("--{name}="));

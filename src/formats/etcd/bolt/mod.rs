@@ -23,7 +23,7 @@ use super::Error;
 pub mod read;
 pub mod write;
 
-/// The first number of a meta page's content.
+/// bbolt's magic number, which follows the header of a meta page.
 const MAGIC: u32 = 0xED0C_DAED;
 /// The only version of the format.
 const VERSION: u32 = 2;
@@ -31,17 +31,17 @@ const VERSION: u32 = 2;
 const PAGE_HEADER_BYTES: usize = 16;
 /// Length of an element of a branch or leaf page.
 const ELEMENT_BYTES: usize = 16;
-/// Length of a bucket's root page and sequence.
+/// Length of a bucket's header: the number of its root page, and its sequence.
 const BUCKET_BYTES: usize = 16;
 /// Length of a meta page's content, with its checksum.
 const META_BYTES: usize = 64;
 /// Length of the part of a meta page's content that the checksum covers.
 const META_CHECKED_BYTES: usize = 56;
-/// Page sizes that a database may have: powers of two between these.
+/// The smallest valid page size. Page sizes are powers of two.
 const PAGE_BYTES_MIN: usize = 512;
 const PAGE_BYTES_MAX: usize = 32 << 20;
 
-/// Kinds of pages, as their headers have them.
+/// The kind in the header of a branch page.
 const KIND_BRANCH: u16 = 0x01;
 const KIND_LEAF: u16 = 0x02;
 const KIND_META: u16 = 0x04;

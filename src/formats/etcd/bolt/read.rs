@@ -26,7 +26,7 @@ const DEPTH_MAX: usize = 64;
 pub struct Database {
     bytes: Bytes,
     meta: Meta,
-    /// Keeps etcd from opening the file for writing.
+    /// The database file with a shared lock, which keeps etcd from opening it for writing.
     _lock: Option<File>,
 }
 
@@ -37,7 +37,7 @@ impl Database {
         if !file.metadata()?.is_file() {
             return Err(Error::NotEtcd("not a regular file".to_owned()));
         }
-        // Other errors come from file systems without locks.
+        // Only a held lock is an error. Other errors of `flock` are ignored: they come from file systems without locks.
         if flock(&file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK) {
             return Err(Error::InUse);
         }
@@ -45,7 +45,6 @@ impl Database {
         Ok(Self { _lock: Some(file), ..Self::from_bytes(bytes)? })
     }
 
-    /// Reads a database from memory.
     pub fn from_bytes(bytes: impl Into<Bytes>) -> Result<Self, Error> {
         let bytes = bytes.into();
         let meta = Meta::newest(&bytes)?;
@@ -92,7 +91,7 @@ impl Database {
         self.buckets().try_for_each(|bucket| bucket?.1.entries().try_for_each(|it| it.map(drop)))
     }
 
-    /// The bucket that contains all others.
+    /// bbolt's root bucket, which contains all other buckets.
     fn all(&self) -> Bucket<'_> {
         Bucket { pages: self.pages(), root: Root::Page(self.meta.root) }
     }
@@ -102,7 +101,6 @@ impl Database {
     }
 }
 
-/// The fields of a meta page.
 #[derive(Clone, Copy, Debug)]
 struct Meta {
     page_bytes: usize,
@@ -162,13 +160,13 @@ struct Pages<'a> {
 }
 
 impl<'a> Pages<'a> {
-    /// A branch or leaf page.
+    /// Reads the branch or leaf page `id` with its overflow pages, and checks its header.
     fn page(self, id: u64) -> Result<Page<'a>, Error> {
         let pages = self.meta.pages;
         if id < 2 || id >= pages {
             return Err(damaged(id, format!("out of range: the database has {pages} pages")));
         }
-        // In range: the file has all these bytes.
+        // Read the page's own number and its count of overflow pages from its header.
         let header = self.span(id, 1).and_then(|page| Some((u64_at(page, 0)?, u32_at(page, 12)?)));
         let Some((own_id, more)) = header else {
             return Err(damaged(id, "after the end of the file".to_owned()));
@@ -218,7 +216,7 @@ impl<'a> Page<'a> {
         Ok(Self { id, bytes, is_leaf: kind == KIND_LEAF, count })
     }
 
-    /// The fields of an element, and the bytes from its first one on.
+    /// The four 32-bit fields of element `index`, and the page's bytes from that element on.
     fn element(&self, index: usize) -> Result<([u32; 4], &'a [u8]), Error> {
         let bytes = self.bytes.get(PAGE_HEADER_BYTES + index * ELEMENT_BYTES..).unwrap_or_default();
         match (u32_at(bytes, 0), u32_at(bytes, 4), u32_at(bytes, 8), u32_at(bytes, 12)) {
@@ -234,7 +232,7 @@ impl<'a> Page<'a> {
         key.ok_or_else(|| self.damaged(index, "its key is not within the page"))
     }
 
-    /// The page below an element of a branch.
+    /// The page number of a branch's child `index`.
     fn child(&self, index: usize) -> Result<u64, Error> {
         let ([_, _, low, high], _) = self.element(index)?;
         Ok(u64::from(low) | u64::from(high) << 32)
@@ -284,7 +282,7 @@ struct Element<'a> {
 #[derive(Clone, Copy)]
 enum Root<'a> {
     Page(u64),
-    /// A small bucket's only page, which is part of its value.
+    /// A small bucket's only page, which is stored in the bucket's value in its parent.
     Inline(&'a [u8]),
 }
 
@@ -307,7 +305,7 @@ impl<'a> Bucket<'a> {
         Ok(Self { pages, root })
     }
 
-    /// All keys with their values, in the order of keys. It ends after an error.
+    /// Iterates over the bucket's keys and values in the order of keys. The iterator ends after an error.
     pub fn entries(&self) -> Entries<'a> {
         self.entries_from(&[])
     }
@@ -317,7 +315,6 @@ impl<'a> Bucket<'a> {
         Entries(self.elements_from(key))
     }
 
-    /// The value of a key, if it is there.
     pub fn get(&self, key: &[u8]) -> Result<Option<&'a [u8]>, Error> {
         let first = self.entries_from(key).next().transpose()?;
         Ok(first.filter(|(found, _)| *found == key).map(|(_, value)| value))
@@ -379,9 +376,9 @@ struct Elements<'a> {
     pages: Pages<'a>,
     /// The pages from the root to the current leaf, each with its next element.
     path: Vec<(Page<'a>, usize)>,
-    /// The key returned last.
+    /// The key that the iterator returned last, to check that keys ascend.
     last: Option<&'a [u8]>,
-    /// An error that is still to be returned.
+    /// An error of the initial seek, which the iterator returns as its first item.
     failed: Option<Error>,
 }
 
@@ -395,7 +392,7 @@ impl<'a> Elements<'a> {
                 self.path.push((page, found));
                 return Ok(());
             }
-            // The key is in the child that begins with it, or else in the last child that begins before it.
+            // Descend into the child whose first key is `key`, or else into the last child whose first key is smaller.
             let is_first = found < page.count && page.key(found)? == key;
             let child = if is_first { found } else { found.saturating_sub(1) };
             self.path.push((page, child + 1));
@@ -403,7 +400,7 @@ impl<'a> Elements<'a> {
         }
     }
 
-    /// The page below an element of a branch, which is the last of the path.
+    /// Reads and checks child `index` of `branch`, which must be the last page in `path`.
     fn below(&self, branch: &Page<'a>, index: usize) -> Result<Page<'a>, Error> {
         if index >= branch.count {
             return Err(damaged(branch.id, "a branch without elements".to_owned()));

@@ -74,7 +74,7 @@ pub struct Layout {
     pages: u64,
 }
 
-/// A branch page, before its children have a place.
+/// A planned branch page, whose children have no page numbers yet.
 struct Branch<'a> {
     first_key: &'a [u8],
     /// The indexes of the children among the pages of the level below.
@@ -90,7 +90,7 @@ struct Child<'a> {
 }
 
 impl Layout {
-    /// Assigns places to the pages of these buckets, which must be sorted by name.
+    /// Assigns page numbers to all pages of `buckets`, which must be sorted by name.
     pub fn new(buckets: Vec<Bucket>) -> Self {
         debug_assert!(buckets.is_sorted_by(|a, b| a.name < b.name));
         let branches = buckets.iter().flat_map(|bucket| branches(&bucket.leaves)).flatten();
@@ -128,7 +128,7 @@ impl Layout {
         }
         write_page_head(&mut out, FREE_LIST_PAGE, KIND_FREE_LIST, 0, 1);
         pad(&mut out);
-        // The root bucket names the buckets' roots, which are known once the branches are written.
+        // Write the branches to a separate buffer first: the root bucket precedes them in the file, but needs their page numbers.
         let mut branches = BytesMut::new();
         let (mut next_branch, mut next_leaf) = (ROOT_PAGE + 1, self.first_leaf);
         let mut roots = Vec::new();
@@ -146,7 +146,7 @@ impl Layout {
         out
     }
 
-    /// Writes meta page `number`, with transaction `number`. The newest transaction counts.
+    /// Writes meta page `number`, with `number` as its transaction id. bbolt uses the meta page with the higher id.
     fn write_meta(&self, out: &mut BytesMut, number: u64) {
         write_page_head(out, number, KIND_META, 0, 1);
         let begin = out.len();
@@ -243,10 +243,10 @@ fn write_branch(out: &mut BytesMut, page: u64, children: &[Child<'_>], pages: u6
 #[derive(Debug)]
 pub struct LeafPage<'a> {
     out: &'a mut BytesMut,
-    /// Position of the next entry's head.
+    /// Offset in the buffer of the next entry's element header.
     next_head: usize,
     end: usize,
-    /// Entries still to come.
+    /// Number of entries that the leaf still has to get.
     missing: usize,
 }
 
@@ -286,7 +286,7 @@ impl<'a> LeafPage<'a> {
         self.missing -= 1;
     }
 
-    /// Fills up the last page.
+    /// Pads the leaf with zeros to its planned length. Panics if entries are missing or too long.
     pub fn finish(self) {
         assert!(self.missing == 0, "{} entries of a leaf are missing", self.missing);
         assert!(self.out.len() <= self.end, "a leaf is longer than its pages");

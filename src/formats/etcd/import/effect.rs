@@ -24,7 +24,7 @@ use crate::etcd::wal::message::{ConfChange, Entry};
 pub(super) struct Effect {
     pub(super) command: Option<Command>,
     caller: Option<Caller>,
-    /// Changes of etcd's own nodes, which count in v2's index.
+    /// By how much the entry raises v2's index by changing members or the cluster version, which etcd keeps in its v2 store.
     pub(super) v2_changes: u64,
 }
 
@@ -33,7 +33,7 @@ impl Effect {
         Self { command: Some(command), ..Self::default() }
     }
 
-    /// The effect as a batch of Urd's log, for the entry after `previous`.
+    /// Encodes the entry's effect as a batch of Urd's log. `previous` is the index of the entry before it.
     pub(super) fn into_batch(mut self, previous: u64) -> Bytes {
         if let Some(Command::LeaseCheckpoints(request)) = &mut self.command {
             request.as_of = previous;
@@ -46,16 +46,16 @@ impl Effect {
     }
 }
 
-/// etcd rejects a learner beyond `--max-learners` when it applies the entry, and the log does not show that.
+/// Decides which added learners count. etcd rejects those beyond `--max-learners` at apply time, which its log does not show.
 #[derive(Clone, Debug)]
 pub(super) struct LearnerLimit {
-    /// `--max-learners`, which decides for entries that the database lacks.
+    /// `--max-learners`. It applies only to entries after the database's consistent index.
     pub(super) max: u64,
     /// Present and removed members in the database: etcd has accepted them.
     pub(super) accepted: BTreeSet<u64>,
 }
 
-/// Decodes the entries in their order.
+/// Translates the entries of etcd's log, in their order, into commands of Urd's store.
 pub(super) struct Decoder {
     /// The members as of the last decoded entry.
     pub(super) members: Members,
@@ -64,7 +64,7 @@ pub(super) struct Decoder {
     /// The salt with which the passwords in entries are hashed.
     pub(super) salt: [u8; 8],
     pub(super) is_before_3_5: bool,
-    /// Requests of v3 up to this entry are in the database, and have no effect.
+    /// The last entry in etcd's database. Requests of v3 up to it are skipped, as they are applied already.
     pub(super) consistent_index: u64,
     /// If false, no entry has an effect on v2's keys and index.
     pub(super) has_v2: bool,
@@ -75,7 +75,7 @@ impl Decoder {
     pub(super) fn decode(&mut self, entry: &Entry) -> Result<Effect, String> {
         let mut effect = match entry.kind {
             Entry::CONF_CHANGE => self.change_members(entry)?,
-            // A new leader's first entry is empty.
+            // An empty entry, which a new leader appends, changes nothing.
             _ if entry.data.is_empty() => Effect::default(),
             _ => self.request(entry)?,
         };
@@ -160,7 +160,7 @@ impl Decoder {
     }
 }
 
-/// A member as a record of the store.
+/// Converts a member of etcd's database to one of Urd's store.
 pub(super) fn record(member: &buckets::Member) -> Member {
     let buckets::Member { id, peer_urls, is_learner, name, client_urls } = member.clone();
     Member {

@@ -8,7 +8,6 @@ use crate::etcd::{self, snap, v2, wal};
 
 #[derive(Debug, Error)]
 pub enum Error {
-    /// Not a data directory of etcd.
     #[error(
         "{}: no data directory of etcd: it has no file member/snap/db. If etcd has --data-dir elsewhere, give that directory",
         .0.display()

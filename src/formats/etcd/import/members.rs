@@ -15,11 +15,11 @@ use crate::etcd::wal::message::ConfChange;
 pub struct Members {
     /// The members, by id.
     pub members: BTreeMap<u64, Member>,
-    /// Ids of removed members. No change names them again.
+    /// Ids of removed members. Later configuration changes that name them are ignored.
     pub removed: BTreeSet<u64>,
 }
 
-/// The JSON in a change of the members.
+/// The JSON in the context of a raft configuration change.
 #[derive(Deserialize)]
 struct Context {
     #[serde(flatten)]
@@ -29,7 +29,7 @@ struct Context {
 }
 
 impl Members {
-    /// Reads a member's record from v2's store. `path` is its path in the directory of etcd's own nodes.
+    /// Reads a member's record from etcd's v2 store. `path` is the node's path below `/0`.
     pub fn read(&mut self, path: &str, node: &Node) -> Result<(), serde_json::Error> {
         let id = |digits| u64::from_str_radix(digits, 16).ok();
         if let Some(id) = path.strip_prefix("/removed_members/").and_then(id) {
@@ -50,7 +50,7 @@ impl Members {
         Ok(())
     }
 
-    /// Sets a member's name and client URLs. Returns how many changes etcd counts.
+    /// Sets a member's name and client URLs. Returns by how much etcd raises v2's index for that.
     pub fn publish(&mut self, request: MemberAttributesSet) -> u64 {
         let Some(member) = self.members.get_mut(&request.member) else { return 0 };
         let attributes = request.attributes.unwrap_or_default();
@@ -66,7 +66,7 @@ impl Members {
         1
     }
 
-    /// Changes the members, unless etcd rejects the change. Returns how many changes etcd counts.
+    /// Changes the members, unless etcd rejects the change. Returns by how much etcd raises v2's index: 0 if it rejects.
     pub fn change(&mut self, change: &ConfChange) -> Result<u64, serde_json::Error> {
         let id = change.member;
         let is_known = self.members.contains_key(&id);
@@ -79,7 +79,7 @@ impl Members {
             }
             self.members.remove(&id);
             self.removed.insert(id);
-            // etcd removes the member's nodes, and adds one for the removed member.
+            // A removal raises v2's index twice: etcd deletes the member's directory, and creates a node in `removed_members`.
             return Ok(2);
         }
         let Context { member, is_promotion } = serde_json::from_slice(&change.context)?;

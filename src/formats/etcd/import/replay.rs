@@ -25,13 +25,13 @@ const MISSING: &str = "it is committed, and missing";
 pub struct Report {
     /// The members as of the last entry, by id.
     pub members: BTreeMap<u64, Member>,
-    /// Number of entries after the database's that were applied to v3's data.
+    /// Number of log entries after the database's consistent index that were applied to v3's data.
     pub entries: u64,
     /// The last entry of the log.
     pub last: Position,
 }
 
-/// The files of a member, except for its database.
+/// The log and `.snap` file of an etcd member, to be applied on top of its database.
 #[derive(Debug)]
 pub struct Replay<'a> {
     pub log: &'a Log,
@@ -41,19 +41,19 @@ pub struct Replay<'a> {
     pub begin: u64,
     /// The last entry in the database.
     pub consistent_index: u64,
-    /// The members in the database, if neither the `.snap` file nor the log has the earlier ones.
+    /// The members in the database. Empty if the membership can be rebuilt from the `.snap` file or the log.
     pub known_members: Vec<Member>,
     /// Whether the member is known to have run etcd 3.4 or earlier, which treats empty passwords differently.
     pub is_before_3_5: bool,
 }
 
-/// What [`Replay::resume`] needs besides the files.
+/// The settings of [`Replay::resume`], for a member that continues etcd's cluster.
 #[derive(Clone, Debug)]
 pub(super) struct Resumption {
     /// Whether v2's keys and index come from the `.snap` file and the log. Otherwise the store keeps its own.
     pub(super) has_v2: bool,
     pub(super) learners: LearnerLimit,
-    /// The removed members in the database, if neither the `.snap` file nor the log has the earlier members.
+    /// The removed members in the database. Empty if the membership can be rebuilt from the `.snap` file or the log.
     pub(super) known_removed: BTreeSet<u64>,
 }
 
@@ -88,7 +88,7 @@ impl<'a> Replay<'a> {
     ) -> Result<Continuation, Error> {
         let entries = self.entries()?;
         let (state, _) = self.end()?;
-        // The empty entries of the last elections stay in the log. A member that was stopped before them needs no snapshot then.
+        // Leave the trailing empty entries of elections in the log, so that a member that lacks only them needs no snapshot.
         let applied =
             entries.iter().rposition(|it| it.index <= state.commit && !it.data.is_empty());
         let (committed, tail) = entries.split_at(applied.map_or(0, |at| at + 1));
@@ -124,7 +124,7 @@ impl<'a> Replay<'a> {
             }
             last = Position { index: entry.index, term: entry.term };
         }
-        // A crash may have cut off the hard state after the entries of a new term. The member has not voted in that term then.
+        // A crash may have lost the hard state after the entries of a new term. In that case take their term, without a vote.
         let HardState { term, vote, .. } = self.log.state;
         let (term, vote) = if term < last.term { (last.term, 0) } else { (term, vote) };
         if term.max(last.index) > RECEIVED_NUMBER_MAX {
@@ -143,7 +143,7 @@ impl<'a> Replay<'a> {
         Ok(entries)
     }
 
-    /// Loads the members and v2's keys as of the entry `begin`.
+    /// Loads the members and v2's keys as they were before the first entry to replay.
     fn load(
         self,
         store: &mut Store,
@@ -179,7 +179,7 @@ struct Import<'a> {
 }
 
 impl Import<'_> {
-    /// Loads v2's store.
+    /// Loads v2's keys, events and members from the JSON of a `.snap` file.
     fn v2(&mut self, json: &[u8]) -> Result<(), Malformed> {
         let Contents { index, events, counts, root } = Contents::read(json)?;
         if self.decoder.has_v2 {
@@ -218,7 +218,7 @@ impl Import<'_> {
         self.decoder.decode(entry).map_err(|reason| Error::Entry { index: entry.index, reason })
     }
 
-    /// Applies an entry. The store rejects the requests that etcd has rejected. It gets its members at the end.
+    /// Applies an entry; the store rejects the same requests as etcd did. Changes of members only raise v2's index in the store.
     fn apply(&mut self, entry: &Entry) -> Result<(), Error> {
         let effect = self.decode(entry)?;
         match &effect.command {

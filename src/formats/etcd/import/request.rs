@@ -25,7 +25,7 @@ use crate::etcd::v2::request::EtcdV2Request;
 const TTL_MIN: i64 = 2;
 /// The cost of a bcrypt hash that etcd makes by default.
 const BCRYPT_COST: u32 = 10;
-/// Go's decoder ignores the unused bits of the last character.
+/// A base64 decoder that, like Go's, ignores the unused bits of the last character.
 const GO_BASE64: GeneralPurpose =
     GeneralPurpose::new(&base64::alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
 
@@ -50,7 +50,7 @@ struct Internal {
     put: Option<PutRequest>,
     #[prost(message, optional, tag = "5")]
     delete_range: Option<DeleteRangeRequest>,
-    /// A `TxnRequest`, which may nest more deeply than prost decodes.
+    /// A `TxnRequest`, kept as bytes because it may nest more deeply than prost decodes.
     #[prost(bytes = "bytes", optional, tag = "6")]
     txn: Option<Bytes>,
     #[prost(message, optional, tag = "7")]
@@ -143,7 +143,7 @@ impl EntryContent {
         let header = request.header.clone().unwrap_or_default();
         Ok(match request.command(hashing)? {
             None => Self::None,
-            // etcd checks the caller of an alarm before it proposes the request, and not again.
+            // Drop the caller of an alarm: etcd checks the permission before it proposes the request, and not at apply time.
             Some(command @ Command::Alarm(_)) => Self::V3(command, None),
             Some(command) => {
                 let Header { user, auth_revision: revision } = header;
@@ -154,10 +154,10 @@ impl EntryContent {
     }
 }
 
-/// The data of an entry with a request about keys, leases or alarms. `None` for other requests.
+/// Encodes a request about keys, leases or alarms as the data of an entry of etcd. `None` for other requests.
 pub fn encode(command: &Command, caller: Option<&Caller>) -> Option<Vec<u8>> {
     let header = |it: &Caller| Header { user: it.user.to_string(), auth_revision: it.revision };
-    // etcd 3.4 needs a header in every request.
+    // Write a header even without a caller: etcd 3.4 needs one in every request.
     let header = Some(caller.map(header).unwrap_or_default());
     let mut request = Internal { header, ..Internal::default() };
     match command.clone() {
@@ -188,7 +188,7 @@ impl Internal {
         });
         let lease = lease.or(self.lease_revoke.map(Command::LeaseRevoke));
         let lease = lease.or(self.lease_checkpoint.map(|request| {
-            // The caller sets `as_of`.
+            // The checkpoints' `as_of` stays 0 until `Effect::into_batch` sets it to the previous entry's index.
             let checkpoints = request.checkpoints;
             Command::LeaseCheckpoints(LeaseCheckpoints { as_of: 0, checkpoints })
         }));
@@ -224,7 +224,7 @@ impl Internal {
 
 /// How the passwords of an entry become hashes.
 pub struct Hashing<'a> {
-    /// Unique to the entry, so that all members made from the same log have the same hashes.
+    /// A salt that depends only on the cluster and the entry, so that all members compute the same password hashes.
     pub salt: &'a [u8],
     /// Whether the member ran etcd 3.4 or earlier.
     pub is_before_3_5: bool,
@@ -243,13 +243,13 @@ impl Hashing<'_> {
             (true, true) | (false, false) => self.is_before_3_5,
         };
         if !is_hashed_now {
-            // The store would reject a hash that only Go can decode, and keep the former password.
+            // Re-encode the hash as canonical base64. The store would reject Go's laxer forms, and keep the former password.
             if let Ok(hash) = GO_BASE64.decode(hashed.replace(['\r', '\n'], "")) {
                 *hashed = BASE64.encode(hash);
             }
             return Ok(());
         }
-        // The salt must not reveal anything about the password.
+        // Derive bcrypt's salt from the entry and the user alone, so that it reveals nothing about the password.
         let digest = Sha1::new().chain_update(self.salt).chain_update(user).finalize();
         let mut salt = [0; 16];
         salt.copy_from_slice(&digest[..16]);

@@ -23,7 +23,7 @@ const FIRST_WITHOUT_V2: (u64, u64) = (3, 6);
 /// A member's files, opened and checked against each other.
 pub struct Source {
     pub database: Database,
-    /// Where the database is.
+    /// The path of the database file.
     pub path: PathBuf,
     pub log: Log,
     snapshot: Option<Snapshot>,
@@ -61,7 +61,7 @@ impl Source {
 
     /// Finds the `.snap` file that the log follows.
     fn find_begin(&mut self, folder: &Path) -> Result<(), Error> {
-        // etcd records a snapshot before the hard state that has its commit index.
+        // Count the database's index as committed: etcd records a snapshot before the hard state that has its commit index.
         let committed = self.log.state.commit.max(self.consistent_index);
         let places = self.log.snapshots.iter().filter(|place| place.index <= committed);
         let places: Vec<_> = places.copied().collect();
@@ -71,7 +71,7 @@ impl Source {
             self.begin = snapshot.position.index;
             return self.find_database(folder);
         }
-        // Without a .snap file the log must begin at 1, or have nothing for v2.
+        // Without a `.snap` file the log must begin at entry 1, unless the cluster's version has no v2 API.
         match self.log.entries_after(0) {
             Ok(_) => {}
             Err(wal::Error::Entry { .. }) if self.is_without_v2()? => {
@@ -93,7 +93,7 @@ impl Source {
         }
         let path = folder.join(format!("{expected:016x}.snap.db"));
         if !path.exists() {
-            // A database without an index belongs to a cluster that has only had v2 keys.
+            // A lagging database is an error, unless it has no index at all: then the cluster has only had v2 keys.
             let path = self.path.clone();
             return if found == 0 { Ok(()) } else { Err(Error::Lags { path, found, expected }) };
         }
@@ -102,7 +102,7 @@ impl Source {
         Ok(())
     }
 
-    /// Completes a store that has the database's content; see [`Replay::apply`].
+    /// Applies the `.snap` file and the whole log to a store that has the database's content.
     pub fn complete(&self, store: &mut Store, now: i64) -> Result<Report, Error> {
         self.check_members(|_| false)?;
         self.replay()?.apply(store, now)
@@ -118,16 +118,16 @@ impl Source {
     ) -> Result<Continuation, Error> {
         let removed = self.ids(buckets::MEMBERS_REMOVED)?;
         let accepted = &self.ids(buckets::MEMBERS)? | &removed;
-        // A restored snapshot of Urd has v2's keys in the database, and no cluster version until an etcd has run.
+        // Detect a restored snapshot of Urd: it has v2's keys in the database, and no cluster version until an etcd has run.
         let is_of_urd = self.cluster_version()? == (0, 0) && self.bucket(buckets::URD)?.is_some();
         let resumption = Resumption {
-            // etcd 3.6 and later generate v2's store anew for each .snap file, so its index differs between members.
+            // Ignore the v2 store of etcd 3.6 and later: they generate it for each `.snap` file, so members' indexes differ.
             has_v2: !self.is_without_v2()? && !is_of_urd,
             learners: LearnerLimit { max: learners_max, accepted },
             known_removed: if self.is_log_cut() { removed } else { BTreeSet::new() },
         };
         let continuation = self.replay()?.resume(store, now, resumption)?;
-        // A member that is joining may not be in its database yet.
+        // Compare the database with all members in the log, since a joining member may not be in its own database yet.
         let is_in_log = |id| store.members().get(id).is_some() || store.is_removed(id);
         self.check_members(|id| !self.is_log_cut() && is_in_log(MemberId(id)))?;
         Ok(continuation)
@@ -135,7 +135,7 @@ impl Source {
 
     /// Refuses a database and a log without a common member. The log's members are its owner and those that `is_in_log` accepts.
     fn check_members(&self, is_in_log: impl Fn(u64) -> bool) -> Result<(), Error> {
-        // A restore by etcd 3.4 leaves the former members in the database, until the new ones have run.
+        // Skip the check for a database that has applied nothing of the log: a restore by etcd 3.4 leaves former members in it.
         if self.consistent_index <= self.begin && !self.is_log_cut() {
             return Ok(());
         }
@@ -163,7 +163,7 @@ impl Source {
         })
     }
 
-    /// Whether only the database has the earlier members, and neither a `.snap` file nor the log.
+    /// Whether the log lacks its beginning and there is no `.snap` file, so that only the database has the earlier members.
     fn is_log_cut(&self) -> bool {
         self.begin > 0 && self.snapshot.is_none()
     }
@@ -183,7 +183,7 @@ impl Source {
         buckets::number(found).ok_or_else(|| Error::database(&self.path, refused()))
     }
 
-    /// The keys of a bucket of members.
+    /// The member ids in the bucket `name`, which is `members` or `members_removed`.
     fn ids(&self, name: &str) -> Result<BTreeSet<u64>, Error> {
         let mut ids = BTreeSet::new();
         let Some(bucket) = self.bucket(name)? else { return Ok(ids) };
@@ -198,7 +198,8 @@ impl Source {
         Ok(self.cluster_version()? >= FIRST_WITHOUT_V2)
     }
 
-    /// Whether the member ran etcd 3.4 or earlier; false without a cluster version. In an upgrade, only the key `term` shows 3.5.
+    /// Whether the member ran etcd 3.4 or earlier; false without a cluster version. During an upgrade the cluster version is
+    /// still 3.4, so the key `term` counts as evidence of 3.5.
     fn is_before_3_5(&self) -> Result<bool, Error> {
         let has_term = self.value(buckets::META, meta::TERM)?.is_some();
         Ok(!has_term && ((3, 0)..(3, 5)).contains(&self.cluster_version()?))

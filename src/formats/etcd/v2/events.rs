@@ -26,7 +26,7 @@ struct Queue {
     front: usize,
 }
 
-/// An event in JSON.
+/// A v2 event, as in the JSON of a `.snap` file.
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Stored {
@@ -53,7 +53,7 @@ struct StoredNode {
 }
 
 impl Hub {
-    /// The events up to the one with index `last`, if there is no gap.
+    /// The stored events, oldest first. Empty unless their indexes lead up to `last` without a gap.
     pub(super) fn events(self, last: u64) -> Vec<Option<(Event, IsRefresh)>> {
         let Queue { mut events, size, front } = self.event_history.queue;
         if front >= events.len() || size > events.len() {
@@ -66,13 +66,13 @@ impl Hub {
             let event = event.filter(|event| event.node.modified_index == index)?;
             Some(event.read())
         });
-        // Without a reliable order, clients get the error that the events are gone.
+        // Drop all events if one is missing or out of order. Watchers then get the error that the events are gone.
         events.collect::<Option<_>>().unwrap_or_default()
     }
 }
 
 impl Stored {
-    /// Encodes an event of Urd's store. Events that clients do not see are at the directory of etcd's own nodes.
+    /// Encodes an event of Urd's store. An event that clients must not see gets the key `/0`, etcd's internal directory.
     pub(super) fn new(event: &Event, refresh: IsRefresh) -> Self {
         Self {
             action: event.action.name().to_owned(),
@@ -120,7 +120,7 @@ impl StoredNode {
         let expiration = self.expiration.and_then(|text| expiration(&text).ok()?);
         let indexes = [self.created_index, self.modified_index];
         let node = node(path.as_str().to_owned(), self.value, expiration, indexes);
-        // A removed file has no value either, but is not a directory.
+        // Take `dir` from the JSON: the lack of a value does not mean a directory, since a deleted key has none.
         Some(Node { dir: self.dir, ttl: self.ttl, ..node })
     }
 }

@@ -15,7 +15,7 @@ pub(super) const AUTH: &str = "/2";
 /// `ExpireTime` of a node that never expires: Go's zero time.
 pub(super) const NEVER: &str = "0001-01-01T00:00:00Z";
 
-/// An invalid store.
+/// The error for a v2 store whose JSON is invalid.
 #[derive(Debug, thiserror::Error)]
 #[error("v2's keys are not readable: {0}")]
 pub struct Malformed(String);
@@ -26,15 +26,15 @@ impl Malformed {
     }
 }
 
-/// Whether an event only extended a node's life.
+/// Whether an event only refreshed a node's TTL.
 pub type IsRefresh = bool;
 
 /// The kind of a node in etcd's store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Space {
-    /// A client's node or one of auth, with its path in Urd's store.
+    /// A client's key, a user or a role, with its path in Urd's store.
     Store(Path),
-    /// One of etcd's own nodes, with its path below [`CLUSTER`].
+    /// A node about members or the cluster version, with its path below [`CLUSTER`].
     Cluster(String),
 }
 
@@ -54,11 +54,11 @@ impl Space {
 
 /// The path that a node of Urd's store has in etcd's.
 pub(super) fn etcd_path(path: &str) -> String {
-    // Paths of auth's nodes have the number of their directory before their first slash.
+    // In Urd's store, paths of users and roles begin with `2/`, so they lack only the leading slash.
     if path.starts_with('/') { format!("{CLIENTS}{path}") } else { format!("/{path}") }
 }
 
-/// Parses a time in JSON.
+/// Parses an expiration time into nanoseconds of Unix time. `None` if the node never expires.
 pub(super) fn expiration(text: &str) -> Result<Option<i64>, Malformed> {
     if text == NEVER {
         return Ok(None);
@@ -67,7 +67,7 @@ pub(super) fn expiration(text: &str) -> Result<Option<i64>, Malformed> {
     Ok(Some(time.0))
 }
 
-/// A node without its contents.
+/// Builds a v2 node without children. A node without a value is a directory.
 pub(super) fn node(
     key: String,
     value: Option<String>,

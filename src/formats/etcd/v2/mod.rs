@@ -27,10 +27,10 @@ pub mod write;
 
 pub use self::fields::{CLUSTER, IsRefresh, Malformed, Space};
 
-/// A store in a `.snap` file.
+/// The v2 store in a `.snap` file.
 pub struct Contents<'a> {
     pub index: u64,
-    /// The newest events, without a gap up to `index`. `None` is a change of etcd's own nodes.
+    /// The newest events, without a gap up to `index`. `None` stands for a change of members or of the cluster version.
     pub events: Vec<Option<(Event, IsRefresh)>>,
     pub counts: Counts,
     pub root: nodes::Stored<'a>,
@@ -43,7 +43,7 @@ struct Parts<'a> {
     root: nodes::Stored<'a>,
     watcher_hub: Option<events::Hub>,
     current_index: u64,
-    /// Counts of requests. Each member counts its reads itself.
+    /// Counts of requests, by kind. Those of reads are not imported, since each member counts its own.
     #[serde(default)]
     stats: BTreeMap<String, u64>,
 }

@@ -31,7 +31,7 @@ pub struct EtcdV2Request {
     /// When the node expires, in nanoseconds of Unix time; 0: never.
     #[prost(int64, tag = "9")]
     pub expiration: i64,
-    // The next two fields distinguish a request from an `InternalRaftRequest` with the same first bytes.
+    // `wait` and `since` are decoded only to tell a v2 request from an `InternalRaftRequest` with the same first bytes.
     #[prost(bool, tag = "10")]
     pub wait: bool,
     #[prost(uint64, tag = "11")]
@@ -61,7 +61,7 @@ pub enum Change {
 }
 
 impl EtcdV2Request {
-    /// Decodes an entry. `None`: it holds another kind of request.
+    /// Decodes a raft entry as a v2 request. `None` if the entry holds another kind of request.
     pub(crate) fn decode_entry(data: bytes::Bytes) -> Option<Self> {
         let methods = ["PUT", "POST", "DELETE", "SYNC", "QGET"];
         let request = Self::decode(data).ok()?;
@@ -77,7 +77,7 @@ impl EtcdV2Request {
             Some(Space::Cluster(path)) => return self.cluster(&path),
             Some(Space::Store(path)) => match path.as_str().strip_prefix('/') {
                 Some(_) => (path.as_str().to_owned(), false),
-                // Auth paths have a prefix before the slash.
+                // The path is a user's or a role's: remove the directory number before its first slash.
                 None => (path.as_str().trim_start_matches(|it| it != '/').to_owned(), true),
             },
             None => return Change::None,

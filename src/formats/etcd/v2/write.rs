@@ -50,10 +50,10 @@ fn string(json: &mut Vec<u8>, text: &str) {
     serde_json::to_writer(json, text).expect("invariant: a Vec grows as needed");
 }
 
-/// Writes nodes one after the other.
+/// Writes v2 nodes, which arrive in depth-first order, as nested JSON.
 struct Nodes {
     json: Vec<u8>,
-    /// Directories whose contents are incomplete, from the root down.
+    /// Paths of the directories whose JSON objects are not closed yet, from the root down.
     open: Vec<String>,
 }
 

@@ -31,9 +31,9 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// A request, or the empty entry of a new leader.
+    /// The kind of an entry with a request, and of the empty entry of a new leader.
     pub const REQUEST: u64 = 0;
-    /// A [`ConfChange`].
+    /// The kind of an entry whose data are a [`ConfChange`].
     pub const CONF_CHANGE: u64 = 1;
 }
 
@@ -44,7 +44,7 @@ pub struct HardState {
     pub term: u64,
     #[prost(uint64, required, tag = "2")]
     pub vote: u64,
-    /// The last entry that the member knew to be committed when it wrote this.
+    /// The commit index when the hard state was written.
     #[prost(uint64, required, tag = "3")]
     pub commit: u64,
 }
@@ -69,7 +69,7 @@ pub struct ConfState {
     pub auto_leave: bool,
 }
 
-/// The owner of a log, in the first record of each file.
+/// The ids of the member and the cluster that a log belongs to, at the beginning of each file.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Owner {
     #[prost(uint64, required, tag = "1")]
@@ -85,7 +85,7 @@ pub struct ConfChange {
     pub kind: u64,
     #[prost(uint64, required, tag = "3")]
     pub member: u64,
-    /// The member as JSON, unless it is removed.
+    /// The added or updated member as JSON. A removal has none.
     #[prost(bytes = "bytes", required, tag = "4")]
     pub context: Bytes,
 }

@@ -30,7 +30,7 @@ use super::{Unreadable, files, map};
 pub mod message;
 pub mod write;
 
-/// Kinds of records.
+/// The kind of the record with the ids of the member and the cluster: etcd's metadata record.
 const OWNER: u64 = 1;
 const ENTRY: u64 = 2;
 const STATE: u64 = 3;
@@ -45,9 +45,8 @@ const PADDING_SHIFT: u32 = 56;
 const IS_PADDED: u64 = 0x80;
 /// Records begin at multiples of this.
 const ALIGNMENT: usize = 8;
-/// The unit in which a disk writes: an interrupted write leaves zeros in one of them.
+/// The unit in which a disk writes. A sector of zeros in a record shows an interrupted write.
 const SECTOR_BYTES: usize = 512;
-/// The suffix of file names.
 const SUFFIX: &str = ".wal";
 
 /// Why a log cannot be read.
@@ -58,7 +57,6 @@ pub enum Error {
     /// The directory has no log.
     #[error("{}: no log of etcd: there are no files that end in {SUFFIX}", .0.display())]
     Missing(PathBuf),
-    /// A file is missing.
     #[error(
         "the log is not complete: {after} follows {before}, so the files between them are missing"
     )]
@@ -96,7 +94,7 @@ pub struct Log {
     checksum: u32,
 }
 
-/// The content at an offset of a file.
+/// The result of looking for a record at an offset of a log file.
 enum Found {
     Record { message: Range<usize>, next: usize },
     End,
@@ -145,7 +143,7 @@ impl Log {
             entries.truncate(usize::try_from(entry.index - after - 1).unwrap_or(usize::MAX));
             entries.push(entry);
         }
-        // A snapshot from the leader has also replaced the entries after its index, if they are of an earlier term.
+        // Drop the entries after a snapshot if their term is below the snapshot's: the leader's snapshot has replaced them.
         let snapshot = self.snapshots.iter().rfind(|snapshot| snapshot.index == after);
         if entries.first().zip(snapshot).is_some_and(|(first, it)| first.term < it.term) {
             entries.clear();
@@ -186,7 +184,7 @@ impl Log {
         const NOT_READABLE: &str = "a record is not readable";
         let record = Record::decode(message).map_err(|_| NOT_READABLE)?;
         if record.kind == CHECKSUM {
-            // A running checksum of 0 means that no record was read yet.
+            // A file must continue the checksum of the previous file. 0 means that there was none.
             if self.checksum != 0 && record.checksum != u64::from(self.checksum) {
                 return Err(
                     "the file does not follow the one before: the checksum at its beginning is another one",

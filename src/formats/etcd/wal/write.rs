@@ -33,12 +33,12 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// The first file of a log.
+    /// Begins the first file of a log.
     pub fn new(owner: Owner) -> Self {
         Self::after(0, owner)
     }
 
-    /// The file after one that has ended with this checksum.
+    /// Begins a file that continues the `checksum` of the previous file.
     fn after(checksum: u32, owner: Owner) -> Self {
         let mut writer = Self { bytes: Vec::new(), checksum };
         writer.record(CHECKSUM, None);
@@ -67,7 +67,7 @@ impl Writer {
 
     /// Records a snapshot, which must already be on disk, for a cluster that may have learners.
     pub(crate) fn snapshot_of(&mut self, position: Position, conf_state: &ConfState) {
-        /// etcd has the members in this field since 3.5.
+        /// The protobuf field of a snapshot record that has raft's configuration, since etcd 3.5.
         const CONF_STATE: u32 = 3;
         let mut data = position.encode_to_vec();
         if !conf_state.voters.is_empty() {

@@ -53,7 +53,7 @@ impl Client {
         })
     }
 
-    /// Gets the URLs of all members from the first that responds.
+    /// Replaces the endpoints by the client URLs of all members, as the first responding endpoint lists them.
     fn sync(&mut self) -> Result<(), Failure> {
         let members = self.members().map_err(|failure| failure.code(2))?;
         let urls: Vec<String> =
@@ -66,7 +66,7 @@ impl Client {
             );
             return Err(Failure::with_code(4, " client: no endpoints available"));
         }
-        // Given endpoints stay first: the user prefers them.
+        // Of the members' URLs, those that the user gave stay first, so that they are tried first.
         self.endpoints.retain(|endpoint| urls.iter().any(|url| same(url, endpoint)));
         for url in urls {
             if !self.endpoints.iter().any(|endpoint| same(&url, endpoint)) {
@@ -144,7 +144,7 @@ impl Client {
     }
 }
 
-/// The text of an error, with this command line's names of the flags.
+/// The text of an error, with the TLS flags renamed to those of the v2 commands, such as `--ca-file`.
 fn explained(error: &Error) -> String {
     let text = error.to_string().replace("--cacert", "--ca-file");
     text.replace("--cert", "--cert-file").replace("--key", "--key-file")

@@ -104,7 +104,7 @@ impl Global {
         given.split(',').map(|endpoint| endpoint.trim().to_owned()).collect()
     }
 
-    /// TLS from the flags or their variables.
+    /// The TLS settings from the flags or their environment variables.
     pub(super) fn tls(&self) -> Result<ClientTls, Failure> {
         let file = |flag: &Option<PathBuf>, variable: &str| {
             let variable = std::env::var_os(variable).map(PathBuf::from);
@@ -141,6 +141,6 @@ pub(super) fn plainly(prefix: &str) -> impl Fn(Failure) -> Failure {
 
 /// The failure for wrong arguments, with exit code 1.
 pub(super) fn wrong(text: &str) -> Failure {
-    // etcdctl prints two spaces after the colon.
+    // Begin the text with a space, since etcdctl prints two after `Error:`.
     Failure::error(format!(" {text}"))
 }

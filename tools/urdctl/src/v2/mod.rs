@@ -78,7 +78,6 @@ enum Commands {
     Auth(users::AuthCommand),
 }
 
-/// Runs the command line.
 pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
     let asks_for_version = arguments.get(1).is_some_and(|word| word == "--version" || word == "-v");
     if asks_for_version {

@@ -44,7 +44,7 @@ struct Refusal {
 }
 
 impl Response {
-    /// Reads a response. A refusal is an error.
+    /// Parses a response of the keys API. An error response becomes a failure with exit code 4.
     pub(crate) fn read(answer: &Answer) -> Result<Response, Failure> {
         if !matches!(answer.status, 200 | 201) {
             let Ok(refusal) = serde_json::from_slice::<Refusal>(&answer.body) else {

@@ -140,7 +140,7 @@ fn new_password() -> Result<String, Failure> {
 fn get(global: &Global, name: &str) -> Result<(), Failure> {
     let user = ask(&Client::synced(global)?, "GET", &path_of(name), None)?;
     let roles = user["roles"].as_array().into_iter().flatten();
-    // For whole roles instead of names, etcdctl prints one more space each. Scripts may rely on it.
+    // Like etcdctl, print an extra space for each role that the server sends as an object. Scripts may rely on that.
     let spaces = " ".repeat(roles.clone().filter(|role| role.is_object()).count());
     let roles = roles.filter_map(|role| role["role"].as_str().or(role.as_str()));
     let roles = format!("{spaces}{}", roles.collect::<Vec<_>>().join(" "));

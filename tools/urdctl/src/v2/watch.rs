@@ -47,7 +47,7 @@ pub(crate) struct ExecWatchArgs {
     recursive: bool,
 }
 
-/// Changes of a key, one after the other.
+/// Receives the changes of a key by one long poll after the other.
 struct Watcher {
     client: Client,
     path: String,
@@ -72,7 +72,7 @@ impl Watcher {
             ]);
             let request = HttpRequest::new("GET", &format!("{}?{query}", self.path));
             let answer = self.client.send_for(&request, true)?;
-            // The server ends a long poll with an empty response.
+            // Poll again after an empty response, with which the server ends a long poll.
             if answer.status == 200 && answer.body.trim_ascii().is_empty() {
                 continue;
             }
@@ -125,7 +125,7 @@ pub(crate) fn exec_watch(global: &Global, args: ExecWatchArgs) -> Result<(), Fai
             ("ETCD_WATCH_VALUE", response.node.value.into()),
         ];
         let words = program.clone();
-        // In a thread, so that the next change does not wait for the program.
+        // Run the program in a thread, so that the next change does not wait for it.
         std::thread::spawn(move || {
             if let Err(failure) = process::run(&words, &variables) {
                 eprintln!("Error:  {failure}");

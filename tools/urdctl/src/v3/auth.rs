@@ -82,7 +82,7 @@ where
     printer.with_header(done, &Client::new(global)?.call(method, request).await?)
 }
 
-/// Creates the user root with the client's password, unless authentication is enabled. It can be repeated after any failure.
+/// Creates the user root with the client's password, unless authentication is enabled. Safe to repeat after any failure.
 async fn prepare_root(client: &Client) -> Result<(), Failure> {
     let (name, password) = match client.credentials() {
         Credentials::Password { user, password } if user == "root" => {
@@ -95,7 +95,7 @@ async fn prepare_root(client: &Client) -> Result<(), Failure> {
     }
     let add = pb::AuthUserAddRequest { name, password, ..Default::default() };
     match client.call(&USER_ADD, &add).await {
-        // A change of the password would have no effect on a user that was added with --no-password.
+        // Delete an existing root and add it again: a new password would have no effect on a user added with --no-password.
         Err(failure) if failure.text() == Some("etcdserver: user name already exists") => {
             let delete = pb::AuthUserDeleteRequest { name: add.name.clone() };
             client.call(&USER_DELETE, &delete).await?;

@@ -46,7 +46,7 @@ type Link = call::Link<String>;
 /// A client of a cluster.
 pub(crate) struct Client(Failover<CommandPolicy>);
 
-/// The endpoints and the flags of a command.
+/// The endpoints, credentials, timeouts and limits with which a command connects and fails over.
 #[derive(Clone)]
 struct CommandPolicy {
     endpoints: Vec<String>,
@@ -128,7 +128,6 @@ impl Client {
         self.call_within(Some(self.0.policy.command_timeout), method, request).await
     }
 
-    /// Makes a call within `timeout`.
     pub(crate) async fn call_within<Q, A>(
         &self,
         timeout: Option<Duration>,

@@ -103,7 +103,7 @@ async fn observe(client: &Rc<Client>, printer: Printer, name: &[u8]) -> Result<(
     }
 }
 
-/// Waits for the first candidate.
+/// Waits for the first candidate of an election from revision `from` on, and returns its key and proposal.
 async fn first_put(client: &Rc<Client>, queue: &Span, from: i64) -> Result<KeyValue, Failure> {
     let mut watching = Watching::new(Rc::clone(client), queue.watch(from));
     loop {

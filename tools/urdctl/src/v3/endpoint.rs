@@ -88,7 +88,7 @@ async fn ask_health(client: &Client, endpoint: String) -> Health {
     let took = go::GoDuration(begin.elapsed()).to_string();
     let denied = "etcdserver: permission denied";
     let error = match read {
-        // "Permission denied" counts as healthy: a majority has responded to such a read too.
+        // "Permission denied" counts as healthy, because the server reports it only after a quorum has confirmed the read.
         Err(failure) if failure.text() != Some(denied) => Some(failure.to_string()),
         _ => alarms(client).await,
     };

@@ -101,7 +101,7 @@ impl Global {
         }
     }
 
-    /// TLS from the flags, for connections with `protocol`.
+    /// The TLS settings from the flags. `protocol` is the ALPN name to offer.
     pub(crate) fn tls(&self, protocol: &'static [u8]) -> Result<ClientTls, Failure> {
         let flags = TlsFlags {
             ca_file: file("cacert", self.cacert.as_deref())?,

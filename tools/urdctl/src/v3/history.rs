@@ -83,7 +83,7 @@ pub(crate) async fn run(global: &Global, args: HistoryArgs) -> Result<(), Failur
     Ok(())
 }
 
-/// The next response. Requests the progress meanwhile.
+/// Waits for the watch's next response, and sends progress requests meanwhile.
 async fn next(watching: &mut Watching) -> Result<pb::WatchResponse, Failure> {
     let requests = watching.requests();
     let ask = async {

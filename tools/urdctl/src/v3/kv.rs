@@ -140,7 +140,7 @@ pub(crate) async fn get(global: &Global, args: GetArgs) -> Result<(), Failure> {
     printer.get(&response)
 }
 
-/// Joins the chunks of a stream to one response.
+/// Calls `RangeStream`, and joins its chunks into one response.
 async fn read_stream(
     client: &Client,
     request: pb::RangeRequest,
@@ -212,7 +212,7 @@ impl Span {
         pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() }
     }
 
-    /// The cluster's newest revision. It needs only the permission to read the first key.
+    /// Requests the cluster's newest revision. The user needs only the permission to read the range's first key.
     pub(super) async fn revision(&self, client: &Client) -> Result<i64, Failure> {
         let key = self.key.clone();
         let request = pb::RangeRequest { key, count_only: true, ..Default::default() };
@@ -315,7 +315,7 @@ impl GetArgs {
             "VERSION" => SortTarget::Version,
             _ => return Err(Failure::bad_feature(format!("bad sort target {}", self.sort_by))),
         };
-        // Keys are in ascending order anyway, and a sorting server reads all of them before it applies the limit.
+        // Request no sorting for ascending keys: they are in that order anyway, and a sorting server reads beyond the limit.
         match (target, order) {
             (SortTarget::Key, SortOrder::Ascend) => Ok((target, SortOrder::None)),
             other => Ok(other),

@@ -22,7 +22,7 @@ use crate::failure::Failure;
 use crate::go;
 use crate::output::print;
 
-/// A load, limited by time or number.
+/// The puts that a `check` command sends, limited by duration or by count.
 #[derive(Debug, Clone)]
 pub(crate) struct Load {
     pub clients: usize,
@@ -35,13 +35,13 @@ pub(crate) struct Load {
     pub count: u64,
 }
 
-/// The result of a load.
+/// The latencies and errors of a check's puts.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
     seconds: Vec<f64>,
     errors: BTreeMap<String, u64>,
     took: Duration,
-    /// When the next put is due, from the start.
+    /// When the next put is due, as the time since the load began.
     next: Duration,
 }
 
@@ -50,7 +50,7 @@ impl Load {
         let begin = Instant::now();
         let outcome = Rc::new(RefCell::new(Outcome::default()));
         let begun = Arc::new(AtomicU64::new(0));
-        // Dropped with all its tasks when the check is interrupted.
+        // A `JoinSet` aborts its tasks when it is dropped, so an interrupted check stops all clients.
         let mut tasks = JoinSet::new();
         for _ in 0..self.clients {
             let (load, client) = (self.clone(), Client::new(global)?);
@@ -203,7 +203,7 @@ pub(crate) async fn expect_empty(client: &Client, prefix: &str) -> Result<(), Fa
     )))
 }
 
-/// Deletes the check's keys.
+/// Deletes the check's keys, then compacts and defragments if the flags ask for that.
 pub(crate) async fn clean_up(client: &Client, prefix: &str, after: &After) -> Result<(), Failure> {
     let request = pb::DeleteRangeRequest {
         key: prefix.to_owned().into(),

@@ -21,9 +21,9 @@ use crate::failure::Failure;
 use crate::go;
 use crate::output::print;
 
-/// Keys per request.
+/// Keys per range request during the initial copy.
 const PAGE_KEYS: i64 = 1000;
-/// Interval of the lines with the number of changes.
+/// How often the number of copied changes is printed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Copy keys and all their further changes to another cluster

@@ -124,7 +124,6 @@ enum Commands {
     Version,
 }
 
-/// Runs the command line.
 pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
     let variables = options::environment();
     let command = options::with_environment(command(), &variables);
@@ -146,12 +145,12 @@ pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::error(format!("cannot start: {error}")))?;
     let ran = tokio::task::LocalSet::new().block_on(&runtime, dispatch(&cli.global, cli.command));
-    // Does not wait for a thread that reads standard input.
+    // Shut down without waiting, since a thread may still be blocked on standard input.
     runtime.shutdown_background();
     ran
 }
 
-/// The command line.
+/// clap's definition of all v3 commands and flags.
 pub(crate) fn command() -> Command {
     options::accept_go_flags(Cli::command())
 }

@@ -11,7 +11,7 @@ use urd_base::command_line::{commands_first, is_called, takes_next_word};
 
 use crate::failure::Failure;
 
-/// The flags with a value of the commands that are passed on to `urdutl`.
+/// The flags that take a value in `snapshot restore` and `defrag`, which are passed on to `urdutl`.
 const FLAGS: [&str; 7] = [
     "data-dir",
     "wal-dir",

@@ -18,7 +18,7 @@ use super::session::Session;
 use super::watching::Watching;
 use crate::failure::Failure;
 
-/// This session's key in the queue.
+/// A session's key in the queue of a lock or an election.
 struct Waiter {
     client: Rc<Client>,
     queue: Span,
@@ -77,7 +77,7 @@ impl Waiter {
         Ok(Waiter { client, queue, key, revision })
     }
 
-    /// Waits until this key is the first. Returns the response with it.
+    /// Waits until the session's key is the oldest in the queue. Returns a range response with that key.
     async fn wait(&self) -> Result<pb::RangeResponse, Failure> {
         loop {
             let in_front = pb::RangeRequest {
@@ -102,7 +102,7 @@ impl Waiter {
         Ok(own)
     }
 
-    /// Deletes the key.
+    /// Deletes the session's key from the queue, so that the next waiter gets its turn.
     async fn leave(&self) -> Result<(), Failure> {
         let delete = pb::DeleteRangeRequest { key: self.key.clone(), ..Default::default() };
         let request = pb::TxnRequest {

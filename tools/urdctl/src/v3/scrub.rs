@@ -28,7 +28,7 @@ pub(crate) async fn run(global: &Global, args: ScrubArgs) -> Result<(), Failure>
     let mut has_failed = false;
     for endpoint in endpoints(&client, args.cluster).await? {
         let (begin, client) = (Instant::now(), client.only(&endpoint)?);
-        // A member that cannot be reached would be awaited for ever: a scrub has no timeout.
+        // Check with a status request that the member responds, because the scrub request has no timeout.
         let done = match client.call(&STATUS, &StatusRequest {}).await {
             Ok(_) => client.call_within(None, &SCRUB, &ScrubRequest {}).await,
             Err(failure) => Err(failure),

@@ -25,7 +25,7 @@ impl Session {
         Ok(Session { client, lease, renewing })
     }
 
-    /// Waits until the lease has expired. Must not be called again after it has returned.
+    /// Waits until the session's lease has expired, or may have. Must not be called again after returning.
     pub(crate) async fn lost(&mut self) {
         (&mut self.renewing).await.ok();
     }
@@ -33,7 +33,7 @@ impl Session {
     /// Revokes the lease, which deletes its keys.
     pub(crate) async fn end(self) {
         self.renewing.abort();
-        // After an error the lease expires by itself.
+        // An error is ignored: without renewals the lease expires by itself.
         self.client.call(&LEASE_REVOKE, &pb::LeaseRevokeRequest { id: self.lease }).await.ok();
     }
 }
@@ -53,7 +53,7 @@ async fn keep(client: Rc<Client>, lease: i64, ttl: Duration) {
     }
 }
 
-/// Renews a lease once. A TTL of 0 means that it does not exist.
+/// Renews a lease once. A TTL of 0 in the response means that the lease does not exist.
 pub(crate) async fn renew(client: &Client, id: i64) -> Result<pb::LeaseKeepAliveResponse, Failure> {
     let mut tries = client.endpoints().len();
     loop {
@@ -76,7 +76,7 @@ async fn try_to_renew(client: &Client, id: i64) -> Result<pb::LeaseKeepAliveResp
     let mut responses = client.stream(&LEASE_KEEP_ALIVE, requests, false).await?;
     let failed = |status| Broken::Status(client.endpoint(), status);
     let response = responses.message().await.map_err(failed)?;
-    // The sender keeps the stream open until here.
+    // Dropping the sender closes the stream, so it must wait until the response has arrived.
     drop(sender);
     response
         .ok_or_else(|| failed(tonic::Status::unavailable("the stream ended without a response")))

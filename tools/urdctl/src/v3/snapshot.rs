@@ -63,7 +63,7 @@ pub(crate) async fn run(global: &Global, command: SnapshotCommand) -> Result<(),
         saved.unwrap_or_else(|_| Err(Failure::error("context deadline exceeded")))
     });
     let saved = saved.await.unwrap_or_else(|| Err(Failure::error("interrupted")));
-    // After a success the file has its final name.
+    // Remove the partial file of a failed download. After a success it is already renamed, so the error is ignored.
     fs::remove_file(&part).ok();
     let version = saved.map_err(|failure| failure.code(5))?;
     print(format!("Snapshot saved at {}\n", path.display()))?;

@@ -78,7 +78,7 @@ pub(crate) fn compare(line: &[u8]) -> Result<pb::Compare, Failure> {
     })
 }
 
-/// A string in double quotes at the start, and the rest of the text.
+/// Unquotes the string in double quotes at the start of `text`. Returns it and the rest of `text`.
 fn quoted(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let end = closing_quote(text)?;
     let (quoted, rest) = text.split_at(end + 1);
@@ -100,7 +100,7 @@ fn closing_quote(text: &[u8]) -> Option<usize> {
     None
 }
 
-/// A request such as `put key "a value" --prev-kv`.
+/// Parses a request such as `put key "a value" --prev-kv`.
 pub(crate) async fn operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
     let text = String::from_utf8_lossy(line);
     let words = split(line)?;

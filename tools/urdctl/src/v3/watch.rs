@@ -134,7 +134,7 @@ fn request(words: Vec<OsString>, flags: &Flags) -> Result<pb::WatchCreateRequest
         None => bytes::Bytes::new(),
     };
     if key.is_empty() {
-        // There is no empty key. The range begins with the first possible key.
+        // No key is empty, so watch from the first possible key instead.
         key = bytes::Bytes::from_static(b"\0");
     }
     Ok(pb::WatchCreateRequest {
@@ -228,7 +228,7 @@ async fn interact(
                     let failed = failed.clone();
                     tokio::task::spawn_local(async move {
                         if let Err(failure) = print_events(watching, printer, &line.program).await {
-                            // The receiver may have ended.
+                            // A failed send is ignored: the command is already ending.
                             failed.send(failure).ok();
                         }
                     });
@@ -267,7 +267,7 @@ fn read_line(line: &[u8], environment: &FromEnvironment) -> Result<Input, Failur
     }
 }
 
-/// Lines of standard input, from a thread.
+/// Starts a thread that reads standard input, and returns the channel with its lines.
 fn lines_of_stdin() -> mpsc::UnboundedReceiver<Vec<u8>> {
     let (sender, receiver) = mpsc::unbounded_channel();
     std::thread::spawn(move || {

@@ -22,14 +22,14 @@ const REQUESTS_QUEUED_MAX: usize = 16;
 /// A watch that resumes after its stream breaks.
 pub(crate) struct Watching {
     client: Rc<Client>,
-    /// The request. Its revision is that of the next event.
+    /// The request that opens or resumes the watch. Its start revision advances with each event.
     request: pb::WatchCreateRequest,
     answers: Option<Streaming<pb::WatchResponse>>,
     requests: Requests,
     has_been_open: bool,
 }
 
-/// Sends requests about a running watch.
+/// A handle for sending progress requests on a watch's current stream.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Requests(Rc<RefCell<Option<mpsc::Sender<pb::WatchRequest>>>>);
 
@@ -38,7 +38,7 @@ impl Requests {
     pub(crate) fn progress(&self) {
         let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
         if let Some(sender) = self.0.borrow().as_ref() {
-            // If the queue is full, enough requests are open.
+            // Drop the progress request if the queue is full: enough others are pending.
             sender.try_send(pb::WatchRequest { request_union: Some(request) }).ok();
         }
     }
@@ -94,7 +94,7 @@ impl Watching {
     async fn open(&mut self) -> Result<(), Failure> {
         let (sender, receiver) = mpsc::channel(REQUESTS_QUEUED_MAX);
         let request = RequestUnion::CreateRequest(self.request.clone());
-        // The channel is new and has space.
+        // Sending cannot fail: the channel is new and has space.
         sender.try_send(pb::WatchRequest { request_union: Some(request) }).ok();
         match self.client.stream(&WATCH, ReceiverStream::new(receiver), true).await {
             Ok(answers) => {
@@ -103,7 +103,7 @@ impl Watching {
                 *self.requests.0.borrow_mut() = Some(sender);
                 Ok(())
             }
-            // The cluster was reachable before and may return.
+            // Keep trying if the watch was open before, since the cluster may come back.
             Err(Broken::Unreachable(_)) if self.has_been_open => {
                 tokio::time::sleep(PAUSE).await;
                 Ok(())
@@ -117,7 +117,7 @@ impl Watching {
         }
     }
 
-    /// Records the revision that was reached.
+    /// Moves the start revision past a response, so that a resumed watch neither repeats nor misses events.
     fn advance_start_revision(&mut self, answer: &pb::WatchResponse) {
         let revision = answer.header.unwrap_or_default().revision;
         let last_event = answer.events.last().and_then(|event| event.kv.as_ref());

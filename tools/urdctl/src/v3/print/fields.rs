@@ -27,7 +27,7 @@ pub(super) fn header(printer: Printer, header: &Header) -> String {
     let header = header.unwrap_or_default();
     let mut text = id(printer, "ClusterID", header.cluster_id);
     text += &id(printer, "MemberID", header.member_id);
-    // Responses that are not about keys have no revision.
+    // Omit a revision of 0, which responses have that are not about keys.
     if header.revision > 0 {
         text += &line("Revision", header.revision);
     }
@@ -180,7 +180,7 @@ pub(super) fn alarms(printer: Printer, answer: &pb::AlarmResponse) -> String {
 pub(super) fn role(printer: Printer, answer: &pb::AuthRoleGetResponse) -> String {
     let mut text = header(printer, &answer.header);
     for permission in &answer.perm {
-        // etcdctl prints two spaces here.
+        // Begin the value with a space, since etcdctl prints two after the colon of `PermType`.
         text += &line("PermType", format!(" {}", permission.perm_type().as_str_name()));
         text += &quoted("Key", &permission.key);
         text += &quoted("RangeEnd", &permission.range_end);

@@ -20,7 +20,7 @@ pub(crate) struct Printer {
     pub value_only: bool,
 }
 
-/// A response and its name in the descriptors.
+/// A response with its full protobuf name, by which the JSON printer finds its descriptor.
 pub(crate) trait Named: Message {
     const NAME: &'static str;
 

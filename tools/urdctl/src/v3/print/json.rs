@@ -36,7 +36,7 @@ fn object(message: &DynamicMessage) -> String {
         let value = message.get_field(&field);
         let member = format!("{}:{}", string(field.name()), self::value(&value));
         if field.containing_oneof().is_some() {
-            // A `oneof` is an object with the name `Response` in etcd's Go types.
+            // Wrap the field of a `oneof` in an object named `Response`, as etcd's Go types do.
             members.push(format!("\"Response\":{{{member}}}"));
         } else {
             members.push(member);
@@ -59,7 +59,7 @@ fn value(value: &Value) -> String {
         Value::Bytes(bytes) => base64(bytes),
         Value::Message(message) => object(message),
         Value::List(values) => list(values.iter().map(self::value)),
-        // etcd's messages have no maps.
+        // etcd's messages have no maps, so a placeholder is enough.
         Value::Map(_) => "{}".to_owned(),
     }
 }
@@ -120,7 +120,7 @@ pub(super) fn watch(answer: &pb::WatchResponse) -> String {
     )
 }
 
-/// The JSON of a membership response, with ids in hexadecimal. Only these responses have that form.
+/// The JSON of a membership response with `--hex`, which prints ids in hexadecimal. Other responses have no such form.
 pub(super) fn hex_members(
     header: &Header,
     member: Option<&pb::Member>,

@@ -43,7 +43,7 @@ impl Printer {
             Format::Fields => print(fields::watch(*self, response)),
             Format::Json => print(json::watch(response)),
             Format::Protobuf => {
-                // etcdctl prints only these fields.
+                // Copy only the fields of a watch response that etcdctl prints.
                 let response = pb::WatchResponse {
                     header: response.header,
                     created: response.created,
@@ -200,7 +200,7 @@ impl Printer {
         }
     }
 
-    /// Prints a response that has another type in etcdctl: another JSON form, and only the header in protobuf.
+    /// Prints a response about leases. For those, etcdctl has a special JSON form, and prints only the header as protobuf.
     fn show_texts(
         &self,
         header: &Header,

@@ -94,7 +94,7 @@ pub(super) fn leases(answer: &pb::LeaseLeasesResponse) -> String {
 
 pub(super) fn alarms(answer: &pb::AlarmResponse) -> String {
     let line = |alarm: &pb::AlarmMember| {
-        // Zero fields are omitted, as in the text of a message.
+        // Omit fields that are zero, as protobuf's text format does.
         let member = if alarm.member_id == 0 {
             String::new()
         } else {

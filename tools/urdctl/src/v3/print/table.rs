@@ -12,7 +12,7 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// One line per row.
+    /// The rows as lines of comma-separated cells, without headings.
     pub(crate) fn lines(&self) -> String {
         self.rows.iter().map(|row| row.join(", ") + "\n").collect()
     }

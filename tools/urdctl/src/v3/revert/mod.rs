@@ -23,7 +23,7 @@ use super::print::{Format, Printer};
 use crate::failure::Failure;
 use crate::output::print;
 
-/// Bounds of a transaction, within a server's default limits.
+/// Most changes in one transaction: a server's default `--max-txn-ops`.
 const CHANGES_MAX: usize = 128;
 const BYTES_MAX: usize = 1 << 20;
 /// Suffixes of the error texts that a smaller transaction may avoid. After these errors the server has changed nothing.
@@ -106,7 +106,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Tries one transaction. If the server refuses it, tries its halves, down to the keys that are the reason.
+    /// Writes `changes` in one transaction. If that fails, bisects them, and skips the single keys that cannot be written.
     async fn write_together(&mut self, changes: &[Change]) -> Result<(), Failure> {
         let mut parts = vec![changes];
         while let Some(part) = parts.pop() {

@@ -82,7 +82,7 @@ pub(super) async fn read(
         let is_same = |old: &KeyValue| {
             new.as_ref().is_some_and(|new| new.value == old.value && new.lease == old.lease)
         };
-        // Copies, since a slice would keep its whole page in memory.
+        // Copy keys and values, since a slice would keep its whole range response in memory.
         let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
         let Some(mut old) = old else {
             let key = copy(&new.expect("invariant: one of both has the key").key);
@@ -105,7 +105,7 @@ pub(super) async fn read(
     }
 }
 
-/// Whether leases have ended. The server is asked once for each.
+/// Caches by lease id whether the lease has ended, so that the server is asked once for each.
 #[derive(Default)]
 struct Leases(BTreeMap<i64, bool>);
 
@@ -119,7 +119,7 @@ impl Leases {
     }
 }
 
-/// The keys of one revision, in order.
+/// Reads a range of keys as of one revision, in order, a page at a time.
 struct Pages {
     /// The request for the next page. `None` after the last one.
     next: Option<pb::RangeRequest>,
@@ -132,7 +132,7 @@ impl Pages {
         Self { next: Some(next), page: VecDeque::new() }
     }
 
-    /// The next key. Its key-value is the first one of `page`.
+    /// The next key, which stays at the front of `page`. Requests the next page if necessary.
     async fn peek(&mut self, client: &Client) -> Result<Option<&Bytes>, Failure> {
         if let Some(request) = self.next.take_if(|_| self.page.is_empty()) {
             let page = client.call(&RANGE, &request).await;

@@ -9,7 +9,7 @@ const SECTOR_BYTES: u64 = 512;
 
 pub(super) struct Checker {
     hash: Context,
-    /// The last bytes, which may be the hash.
+    /// The last 32 bytes so far. They are not hashed yet, since they may be the snapshot's SHA-256.
     last: Vec<u8>,
     /// Length of the snapshot so far.
     bytes: u64,

@@ -18,7 +18,7 @@ use super::checker::Checker;
 
 use crate::failure::Failure;
 
-/// Pieces that wait for the disk. Servers send pieces of 32 KiB to 1 MiB.
+/// Most pieces of a snapshot that are queued for the disk. Servers send pieces of 32 KiB to 1 MiB.
 const PIECES_WAITING_MAX: usize = 16;
 /// Bytes written between two syncs.
 const SYNC_BYTES: u64 = 32 << 20;
@@ -39,7 +39,7 @@ impl Writer {
         let (ended, written) = oneshot::channel();
         let path = path.to_owned();
         let thread = thread::Builder::new().name("write".to_owned()).spawn(move || {
-            // An interrupted command does not wait for the result.
+            // A failed send is ignored: an interrupted command no longer waits for the result.
             ended.send(write(&Arc::new(file), &path, arriving)).ok();
         });
         thread.map_err(|error| Failure::error(format!("cannot start a thread: {error}")))?;
@@ -50,7 +50,7 @@ impl Writer {
     pub(super) async fn write(&mut self, piece: Bytes) -> Result<(), Failure> {
         match self.pieces.send(piece).await {
             Ok(()) => Ok(()),
-            // The thread ends early only with an error.
+            // The writing thread closes its queue only after an error, so return that error.
             Err(_) => (&mut self.written).await.unwrap_or_else(|_| Err(Failure::silent(1))),
         }
     }

@@ -34,7 +34,7 @@ impl Progress {
         }
     }
 
-    /// Prints the final state.
+    /// Prints the progress bar a last time, and ends its line.
     pub(super) fn end(&self) {
         if self.is_shown {
             eprintln!("\r{}", line(self.done, self.all, self.begun.elapsed()));
