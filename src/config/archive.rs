@@ -54,13 +54,12 @@ pub(super) fn restore(
 ) -> Result<Option<Restore>, Failure> {
     let has_discovery =
         ["discovery-srv", "discovery-token"].iter().any(|it| !settings.text(it).is_empty());
-    let place = settings.read("restore-from", |text| match text {
-        "" => Ok(None),
+    let place = settings.read_optional("restore-from", |text| match text {
         _ if has_discovery => {
             Err("it needs --initial-cluster, and cannot be used with discovery".to_owned())
         }
-        _ if Address::is_url(text) => Address::parse(text).map(|it| Some(it.to_string())),
-        _ => Ok(Some(text.to_owned())),
+        _ if Address::is_url(text) => Address::parse(text).map(|it| it.to_string()),
+        _ => Ok(text.to_owned()),
     })?;
     if place.is_none() {
         settings.warn_without("restore-identity", "restore-from", warnings);
@@ -79,12 +78,9 @@ pub(super) fn build(
         })?;
     let retention = settings.read("archive-retention", values::duration_with_days)?;
     let directory = settings.path("archive-dir");
-    let address = settings.read("archive-url", |text| match text {
-        "" => Ok(None),
-        _ if directory.is_some() => {
-            Err("a member has one archive: leave out --archive-dir".to_owned())
-        }
-        _ => Address::parse(text).map(Some),
+    let address = settings.read_optional("archive-url", |text| match directory {
+        Some(_) => Err("a member has one archive: leave out --archive-dir".to_owned()),
+        None => Address::parse(text),
     })?;
     let recipients = settings.read("archive-recipient", |text| {
         match Recipients::parse(&values::list(text))? {

@@ -67,8 +67,8 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
             text.parse().map_err(|_| format!("must be a number from 0 to {}", u32::MAX))
         })?,
         compress_values: settings.read("compress-values", values::boolean)?,
-        snapshot_count: snapshot_count(settings)?,
-        snapshot_catchup_entries: number(settings, "snapshot-catchup-entries")?
+        snapshot_count: settings.read_nonzero("snapshot-count", values::unsigned)?,
+        snapshot_catchup_entries: number::<usize>(settings, "snapshot-catchup-entries")?
             .clamp(1, limits::WINDOW_ENTRIES_MAX),
         cors: settings.read("cors", values::origins)?,
         enable_grpc_gateway: settings.read("enable-grpc-gateway", values::boolean)?,
@@ -77,10 +77,10 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         v2_history: v2_history(settings)?,
         watch_progress_notify_interval: watch_progress_notify_interval(settings, warnings)?,
         auth: auth(settings, warnings)?,
-        shards: shards(settings)?,
-        cpus: cpus(settings)?,
+        shards: settings.read_optional("shards", shards)?,
+        cpus: settings.read_optional("cpus", values::cpus)?,
         io: io(settings),
-        memory_limit: memory_limit(settings)?,
+        memory_limit: settings.read_optional("memory-limit", memory_limit)?,
         log: logging::build(settings, warnings)?,
         network: network::build(settings)?,
         monitoring: monitoring::build(settings, warnings)?,
@@ -88,10 +88,6 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         restore: archive::restore(settings, warnings)?,
         name,
     })
-}
-
-fn cpus(settings: &Settings) -> Result<Option<Vec<usize>>, Failure> {
-    settings.read("cpus", |text| (!text.is_empty()).then(|| values::cpus(text)).transpose())
 }
 
 fn keepalive(settings: &Settings) -> Result<Keepalive, Failure> {
@@ -107,14 +103,6 @@ fn quota_bytes(settings: &Settings) -> Result<i64, Failure> {
     match settings.read("quota-backend-bytes", values::integer)? {
         0 => Ok(limits::QUOTA_BYTES_DEFAULT),
         bytes => Ok(bytes),
-    }
-}
-
-/// Reads `--snapshot-count`. As in etcd, zero means the default.
-fn snapshot_count(settings: &Settings) -> Result<u64, Failure> {
-    match settings.read("snapshot-count", values::unsigned)? {
-        0 => Settings::default().read("snapshot-count", values::unsigned),
-        entries => Ok(entries),
     }
 }
 
@@ -138,7 +126,7 @@ fn compact_hash_check_time(settings: &Settings) -> Result<Duration, Failure> {
 
 /// Reads `--max-request-bytes`. Too large a value is lowered with a warning, because many unit files raise etcd's limit.
 fn max_request_bytes(settings: &Settings, warnings: &mut Vec<String>) -> Result<usize, Failure> {
-    let bytes = number(settings, "max-request-bytes")?;
+    let bytes: usize = number(settings, "max-request-bytes")?;
     if bytes > limits::REQUEST_BYTES_MAX {
         let max = limits::REQUEST_BYTES_MAX;
         warn_of_bound(settings, "max-request-bytes", "above the maximum", max, warnings);
@@ -164,22 +152,16 @@ fn watch_progress_notify_interval(
     warnings: &mut Vec<String>,
 ) -> Result<Duration, Failure> {
     const NAME: &str = "watch-progress-notify-interval";
-    match settings.read(NAME, values::duration_or_off)? {
-        Duration::ZERO => Settings::default().read(NAME, values::duration),
-        interval if interval < limits::WATCH_PROGRESS_INTERVAL_MIN => {
-            warn_of_bound(settings, NAME, "below the minimum", "100ms", warnings);
-            Ok(limits::WATCH_PROGRESS_INTERVAL_MIN)
-        }
-        interval => Ok(interval),
+    let interval = settings.read_nonzero(NAME, values::duration_or_off)?;
+    if interval < limits::WATCH_PROGRESS_INTERVAL_MIN {
+        warn_of_bound(settings, NAME, "below the minimum", "100ms", warnings);
     }
+    Ok(interval.max(limits::WATCH_PROGRESS_INTERVAL_MIN))
 }
 
 /// Reads the flags for authentication. As in etcd, a token TTL of zero and a bcrypt cost out of range mean the default.
 fn auth(settings: &Settings, warnings: &mut Vec<String>) -> Result<auth::Options, Failure> {
-    let ttl = match settings.read("auth-token-ttl", values::unsigned)? {
-        0 => Settings::default().read("auth-token-ttl", values::unsigned)?,
-        seconds => seconds,
-    };
+    let ttl = settings.read_nonzero("auth-token-ttl", values::unsigned)?;
     let tokens = settings.read("auth-token", |text| {
         TokenOptions::parse(text, Duration::from_secs(ttl), values::duration)
     })?;
@@ -324,17 +306,15 @@ fn milliseconds(settings: &Settings, name: &'static str) -> Result<Duration, Fai
     Ok(Duration::from_millis(settings.read(name, values::milliseconds)?))
 }
 
-fn number(settings: &Settings, name: &'static str) -> Result<usize, Failure> {
+fn number<T: TryFrom<u64>>(settings: &Settings, name: &'static str) -> Result<T, Failure> {
     settings.read(name, |text| {
-        usize::try_from(values::unsigned(text)?).map_err(|_| "value out of range".to_owned())
+        T::try_from(values::unsigned(text)?).map_err(|_| "value out of range".to_owned())
     })
 }
 
 /// Reads `--max-concurrent-streams`. As in gRPC for Go, zero means no limit. No limit is the default, so it needs no warning.
 fn streams(settings: &Settings, warnings: &mut Vec<String>) -> Result<u32, Failure> {
-    let streams = settings.read("max-concurrent-streams", |text| {
-        u32::try_from(values::unsigned(text)?).map_err(|_| "value out of range".to_owned())
-    })?;
+    let streams: u32 = number(settings, "max-concurrent-streams")?;
     let bound = limits::STREAMS_PER_CONNECTION_MAX;
     if streams > bound && streams != u32::MAX {
         warn_of_bound(settings, "max-concurrent-streams", "above the maximum", bound, warnings);
@@ -342,18 +322,11 @@ fn streams(settings: &Settings, warnings: &mut Vec<String>) -> Result<u32, Failu
     Ok(if streams == 0 { u32::MAX } else { streams })
 }
 
-fn memory_limit(settings: &Settings) -> Result<Option<u64>, Failure> {
-    if settings.text("memory-limit").is_empty() {
-        return Ok(None);
+fn memory_limit(text: &str) -> Result<u64, String> {
+    match values::bytes(text)? {
+        bytes if bytes >= limits::MEMORY_LIMIT_MIN => Ok(bytes),
+        _ => Err(format!("must be at least {}MiB", limits::MEMORY_LIMIT_MIN >> 20)),
     }
-    settings.read("memory-limit", |text| {
-        let bytes = values::bytes(text)?;
-        let min = limits::MEMORY_LIMIT_MIN;
-        match bytes < min {
-            true => Err(format!("must be at least {}MiB", min >> 20)),
-            false => Ok(Some(bytes)),
-        }
-    })
 }
 
 /// Reads `--io`. `None` for `auto`.
@@ -365,15 +338,10 @@ fn io(settings: &Settings) -> Option<Io> {
     }
 }
 
-fn shards(settings: &Settings) -> Result<Option<NonZeroUsize>, Failure> {
-    if settings.text("shards").is_empty() {
-        return Ok(None);
+fn shards(text: &str) -> Result<NonZeroUsize, String> {
+    let shards = usize::try_from(values::unsigned(text)?).unwrap_or(usize::MAX);
+    if shards > values::CPUS_MAX {
+        return Err(format!("must be at most {}", values::CPUS_MAX));
     }
-    settings.read("shards", |text| {
-        let shards = usize::try_from(values::unsigned(text)?).unwrap_or(usize::MAX);
-        if shards > values::CPUS_MAX {
-            return Err(format!("must be at most {}", values::CPUS_MAX));
-        }
-        NonZeroUsize::new(shards).map(Some).ok_or_else(|| "must be at least 1".to_owned())
-    })
+    NonZeroUsize::new(shards).ok_or_else(|| "must be at least 1".to_owned())
 }

@@ -185,12 +185,9 @@ impl Reader<'_> {
         let value = match node.value {
             Value::Null => return Ok(()),
             Value::Scalar(text) => in_flag_syntax(flag.kind, text),
-            Value::List(items) => match join(items) {
-                Ok(text) => text,
-                Err(line) => {
-                    return Err(self.invalid(line, format!("{key} must be a list of plain values")));
-                }
-            },
+            Value::List(items) => join(items).map_err(|line| {
+                self.invalid(line, format!("{key} must be a list of plain values"))
+            })?,
             Value::Map(_) => {
                 return Err(self.invalid(
                     line,

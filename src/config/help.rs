@@ -58,18 +58,12 @@ pub(super) fn help() -> String {
     });
     text.push_str("\nOld names of flags, which have the same effect as the new ones:\n");
     for flag in FLAGS {
-        match flag.support {
-            Support::Renamed { to } => {
-                text.push_str(&format!("  --{}\n    Now --{to}.\n", flag.name));
-            }
-            Support::Gate { gate } => {
-                text.push_str(&format!(
-                    "  --{}\n    Now --feature-gates={gate}=true.\n",
-                    flag.name
-                ));
-            }
-            _ => {}
-        }
+        let new = match flag.support {
+            Support::Renamed { to } => to.to_owned(),
+            Support::Gate { gate } => format!("feature-gates={gate}=true"),
+            _ => continue,
+        };
+        text.push_str(&format!("  --{}\n    Now --{new}.\n", flag.name));
     }
     section(&mut text, "Flags that etcd has removed and that have no effect here", |support| {
         match support {

@@ -30,7 +30,7 @@ impl ListenUrl {
 
     /// Whether connections use TLS.
     pub fn is_encrypted(&self) -> bool {
-        matches!(self.url.scheme(), Scheme::Https | Scheme::Unixs)
+        self.url.is_encrypted()
     }
 
     /// Whether both URLs have the same address, and only one of them uses TLS. A single socket serves both.

@@ -81,8 +81,7 @@ fn config_file(settings: &Settings, environment: &mut Environment) -> Option<Pat
     let flag = names::find("config-file").expect("invariant: the table has config-file");
     let variable = environment.take(flag);
     if settings.is_set("config-file") {
-        return Some(settings.text("config-file").into())
-            .filter(|path: &PathBuf| path != Path::new(""));
+        return settings.path("config-file");
     }
     variable.map(|(_, path)| path.into())
 }

@@ -48,7 +48,7 @@ use std::time::Duration;
 use urd_base::identity::{self, Identity, InitialMember};
 use urd_base::ids::MemberId;
 use urd_base::source::Source;
-use urd_base::url::Url;
+use urd_base::url::{Url, texts};
 
 use crate::auth;
 use crate::logging::Options as LogOptions;
@@ -293,7 +293,7 @@ impl Config {
             .map(|(name, urls)| InitialMember {
                 id: identity::member_id(urls, token).0,
                 name: name.clone(),
-                peer_urls: urls.iter().map(|url| url.as_str().to_owned()).collect(),
+                peer_urls: texts(urls),
             })
             .collect();
         members.sort_unstable_by_key(|member| member.id);

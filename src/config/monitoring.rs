@@ -36,11 +36,7 @@ pub(super) fn build(
         serves_profiles: settings.read("enable-pprof", values::boolean)?,
         console: settings.read("enable-console", values::boolean)?,
         slow_apply: settings.read("warning-apply-duration", values::duration_or_off)?,
-        slow_request: match settings.read(REQUEST, values::duration_or_off)? {
-            // As in etcd, zero means the default.
-            Duration::ZERO => Settings::default().read(REQUEST, values::duration)?,
-            duration => duration,
-        },
+        slow_request: settings.read_nonzero(REQUEST, values::duration_or_off)?,
         audit_log: settings.path("audit-log"),
         traces: tracing::build(settings, warnings)?,
     })

@@ -38,10 +38,8 @@ pub(super) fn command_line(
     while let Some(argument) = arguments.next() {
         let argument = argument?;
         if argument == "--" {
-            return match arguments.next() {
-                Some(word) => Err(Failure::NotAFlag { word: word?, after: None }),
-                None => Ok(finish(settings, version)),
-            };
+            let Some(word) = arguments.next() else { break };
+            return Err(Failure::NotAFlag { word: word?, after: None });
         }
         let Some((name, value)) = split(&argument)? else {
             return Err(Failure::NotAFlag { word: argument, after: bare_boolean });
@@ -72,11 +70,7 @@ pub(super) fn command_line(
             }
         }
     }
-    Ok(finish(settings, version))
-}
-
-fn finish(settings: Settings, version: bool) -> Command {
-    if version { Command::Version } else { Command::Run(settings) }
+    Ok(if version { Command::Version } else { Command::Run(settings) })
 }
 
 /// Splits a flag into its name without dashes and the value after the equals sign. Returns `None` if it is not a flag.

@@ -32,18 +32,14 @@ impl Settings {
         value: &str,
         origin: Origin,
     ) -> Result<(), Failure> {
-        match flag.kind.check(value) {
-            Ok(value) => {
-                self.values.insert(flag.name, Setting { value, origin });
-                Ok(())
-            }
+        let value = match flag.kind.check(value) {
+            Ok(value) => value,
             // As in etcd, a variable or key of a removed flag may have any value.
-            Err(_) if flag.is_former() && origin != Origin::CommandLine => {
-                self.values.insert(flag.name, Setting { value: value.to_owned(), origin });
-                Ok(())
-            }
-            Err(reason) => Err(invalid(flag, value, origin, reason)),
-        }
+            Err(_) if flag.is_former() && origin != Origin::CommandLine => value.to_owned(),
+            Err(reason) => return Err(invalid(flag, value, origin, reason)),
+        };
+        self.values.insert(flag.name, Setting { value, origin });
+        Ok(())
     }
 
     pub(super) fn is_set(&self, name: &str) -> bool {
@@ -83,6 +79,25 @@ impl Settings {
         let value = self.text(name);
         read(value)
             .map_err(|reason| invalid(known(name), value, self.origin(name), reason.to_string()))
+    }
+
+    /// Parses the value of flag `name` with `read`. As in etcd, zero means the flag's default.
+    pub(super) fn read_nonzero<T: Default + PartialEq>(
+        &self,
+        name: &'static str,
+        read: fn(&str) -> Result<T, String>,
+    ) -> Result<T, Failure> {
+        let value = self.read(name, read)?;
+        if value == T::default() { Settings::default().read(name, read) } else { Ok(value) }
+    }
+
+    /// Parses the value of flag `name` with `read`. `None` if the value is empty.
+    pub(super) fn read_optional<T>(
+        &self,
+        name: &'static str,
+        read: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, Failure> {
+        self.read(name, |text| (!text.is_empty()).then(|| read(text)).transpose())
     }
 
     /// Warns if `name` is set but has no effect because `other` is not set.

@@ -91,7 +91,7 @@ fn local_address(
     settings: &Settings,
     warnings: &mut Vec<String>,
 ) -> Result<Option<IpAddr>, Failure> {
-    if features::value(settings, gates::LOCAL_ADDRESS)? != Some(true) {
+    if !features::is_on(settings, gates::LOCAL_ADDRESS)? {
         return Ok(None);
     }
     let urls = settings.read("initial-advertise-peer-urls", values::urls)?;
