@@ -244,9 +244,3 @@ pub(crate) struct PageArgs {
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) report_compare: Option<PathBuf>,
 }
-
-impl PageArgs {
-    pub(crate) fn is_wanted(&self) -> bool {
-        self.report.is_some()
-    }
-}

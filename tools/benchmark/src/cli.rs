@@ -5,17 +5,6 @@
 use std::sync::Arc;
 
 use crate::args::{Common, Limits, PutArgs, RangeArgs};
-use crate::scenarios::connect::ConnectArgs;
-use crate::scenarios::fairness::FairnessArgs;
-use crate::scenarios::gateway::GatewayArgs;
-use crate::scenarios::kubernetes::KubernetesArgs;
-use crate::scenarios::lease_keepalive::LeaseKeepaliveArgs;
-use crate::scenarios::stm::StmArgs;
-use crate::scenarios::txn_mixed::TxnMixedArgs;
-use crate::scenarios::txn_put::TxnPutArgs;
-use crate::scenarios::watch::WatchArgs;
-use crate::scenarios::watch_get::WatchGetArgs;
-use crate::scenarios::watch_latency::WatchLatencyArgs;
 use crate::scenarios::{
     Scenario, connect, fairness, gateway, kubernetes, lease_keepalive, range, stm, txn_mixed,
     txn_put, watch, watch_get, watch_latency,
@@ -49,39 +38,39 @@ pub(crate) enum WorkloadArgs {
     /// The report has the creations, one after the other on each stream; the puts; the events, with the delay from the
     /// put's response to the event's arrival (0 if the event came first); and the same from the time the put was due
     /// (event-from-put). Every watcher must get every event once, in order.
-    Watch(WatchArgs),
+    Watch(watch::WatchArgs),
     /// Benchmark watch latency: one put at a time, until all watchers have its event
     ///
     /// The report is that of watch.
-    WatchLatency(WatchLatencyArgs),
+    WatchLatency(watch_latency::WatchLatencyArgs),
     /// Benchmark serializable gets while watchers catch up from an old revision
-    WatchGet(WatchGetArgs),
+    WatchGet(watch_get::WatchGetArgs),
     /// Benchmark lease keepalives, over one stream per client
-    LeaseKeepalive(LeaseKeepaliveArgs),
+    LeaseKeepalive(lease_keepalive::LeaseKeepaliveArgs),
     /// Benchmark transactions of puts
-    TxnPut(TxnPutArgs),
+    TxnPut(txn_put::TxnPutArgs),
     /// Benchmark a mix of transactions with one range or one put each
-    TxnMixed(TxnMixedArgs),
+    TxnMixed(txn_mixed::TxnMixedArgs),
     /// Benchmark software transactional memory: reads, then a transaction that checks them
     ///
     /// An attempt whose check fails is retried. The latency includes all attempts.
-    Stm(StmArgs),
+    Stm(stm::StmArgs),
     /// Benchmark new connections: each request makes and closes one, with TLS if the endpoint uses it
-    Connect(ConnectArgs),
+    Connect(connect::ConnectArgs),
     /// Benchmark puts beside clients that list everything
     ///
     /// Puts at a fixed rate run alone at first, and then beside clients that list 100 MB in a loop. The report has the puts
     /// of both halves. Their latency counts from the time when they were due.
-    Fairness(FairnessArgs),
+    Fairness(fairness::FairnessArgs),
     /// Benchmark puts or ranges as JSON over HTTP/1.1
-    Gateway(GatewayArgs),
+    Gateway(gateway::GatewayArgs),
     /// Benchmark a mix of the calls of Kubernetes' API servers
     ///
     /// Objects are created, updated and deleted by transactions that compare one mod revision, and read the object if
     /// it differs. Lists are pages at the revision of the first one. Watchers with previous values and progress
     /// notifications follow the prefix. They must get every event once, in order. Event objects share leases of an
     /// hour.
-    Kubernetes(KubernetesArgs),
+    Kubernetes(kubernetes::KubernetesArgs),
 }
 
 impl WorkloadArgs {
@@ -175,7 +164,7 @@ pub(crate) fn scenario(cli: &Cli) -> Result<Arc<dyn Scenario>, String> {
         WorkloadArgs::TxnPut(args) => Arc::new(txn_put::TxnPut::new(args, seed)?),
         WorkloadArgs::TxnMixed(args) => Arc::new(txn_mixed::TxnMixed::new(args, seed)?),
         WorkloadArgs::Stm(args) => Arc::new(stm::Stm::new(args, seed)?),
-        WorkloadArgs::Connect(args) => Arc::new(connect::Connect::new(args)),
+        WorkloadArgs::Connect(args) => Arc::new(args.clone()),
         WorkloadArgs::Fairness(args) => Arc::new(fairness::Fairness::new(args, seed)),
         WorkloadArgs::Gateway(args) => Arc::new(gateway::Gateway::new(args, &cli.common)),
         WorkloadArgs::Kubernetes(args) => Arc::new(kubernetes::Kubernetes::new(args, &cli.common)?),

@@ -104,20 +104,16 @@ pub(crate) async fn compact(endpoint: &Endpoint, delta: i64) -> Result<(), Unary
     Ok(())
 }
 
-/// A server's hash over its keys.
-pub(crate) struct HashKv {
-    pub(crate) endpoint: String,
-    pub(crate) hash: u32,
-    pub(crate) took: Duration,
-    pub(crate) database_bytes: i64,
-}
-
-pub(crate) async fn hash_kv(endpoint: &Endpoint) -> Result<HashKv, UnaryError> {
+/// Requests a server's hash over its keys. Returns the summary that `--check-hashkv` prints.
+pub(crate) async fn hash_kv(endpoint: &Endpoint) -> Result<String, UnaryError> {
     let begin = Instant::now();
     let path = "/etcdserverpb.Maintenance/HashKV";
     let response: HashKvResponse =
         call(endpoint, path, &HashKvRequest::default(), HASH_TIMEOUT).await?;
     let took = begin.elapsed();
     let database_bytes = members::status(endpoint, STATUS_TIMEOUT).await?.db_size;
-    Ok(HashKv { endpoint: endpoint.authority.clone(), hash: response.hash, took, database_bytes })
+    Ok(format!(
+        "\nHashKV Summary:\n\tHashKV: {}\n\tEndpoint: {}\n\tTime taken to get hashkv: {:?}\n\tDB size: {} bytes\n",
+        response.hash, endpoint.authority, took, database_bytes
+    ))
 }

@@ -107,7 +107,7 @@ pub(crate) struct FailoverPlan {
 
 /// The failover of one thread.
 pub(crate) struct Failover {
-    plan: FailoverPlan,
+    pub(crate) plan: FailoverPlan,
     /// The result of the last search for the leader (an index in `places`), with the time at which the search began.
     leader: RefCell<Option<(Instant, Result<usize, String>)>>,
     /// A task is looking for the leader.
@@ -117,10 +117,6 @@ pub(crate) struct Failover {
 impl Failover {
     pub(crate) fn new(plan: FailoverPlan) -> Failover {
         Failover { plan, leader: RefCell::default(), asking: Cell::new(false) }
-    }
-
-    pub(crate) fn served(&self) -> &Served {
-        &self.plan.served
     }
 
     /// Connects to the leader, or to the endpoint after `dial`'s. Tries once. An error is counted by its text.
@@ -136,10 +132,6 @@ impl Failover {
         let (transport, connection) =
             dial.connect_briefly().await.map_err(|error| error.to_string())?;
         Ok((dial.clone(), transport, connection))
-    }
-
-    pub(crate) fn targets_leader(&self) -> bool {
-        self.plan.target_leader
     }
 
     /// The endpoint after that of `dial`.

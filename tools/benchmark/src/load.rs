@@ -100,7 +100,7 @@ impl Link {
         Link { transport, connection, finished: 0 }
     }
 
-    pub(crate) async fn connect(dial: &Dial) -> Result<Link, TransportError> {
+    pub(crate) async fn connect(dial: Dial) -> Result<Link, TransportError> {
         Ok(Link::new(dial.connect().await?))
     }
 }
@@ -245,19 +245,14 @@ impl Load {
                     Err(error) => return self.give_up(nth, &error.to_string()),
                 }
             }
-            let Link { mut transport, mut connection, finished } = link;
-            {
-                let mut record = self.record.borrow_mut();
-                record.bytes_sent += std::mem::take(&mut transport.bytes_sent);
-                record.bytes_received += std::mem::take(&mut transport.bytes_received);
-            }
+            let Link { transport, connection, finished } = link;
+            self.record.borrow_mut().bytes_sent += transport.bytes_sent;
+            self.record.borrow_mut().bytes_received += transport.bytes_received;
             drop(transport);
             match ended {
                 Ended::Over => return,
                 Ended::Drained | Ended::Expired => {}
                 Ended::Lost(error) => {
-                    // Results from before the loss are in the record already.
-                    connection.take_finished(&mut Vec::new());
                     let survives = self.survives(&error);
                     self.fail(nth, connection.abandon(), &error.to_string(), survives);
                 }
@@ -340,12 +335,12 @@ impl Load {
                     line.dial.replace(dial);
                     return Some(Ok(Link::new((transport, connection))));
                 }
-                Err(error) if failover.served().is_hopeless(self.arrivals.now_ns()) => {
+                Err(error) if failover.plan.served.is_hopeless(self.arrivals.now_ns()) => {
                     return Some(Err(error));
                 }
                 Err(error) => {
                     self.record.borrow_mut().survived(self.arrivals.now_ns(), error);
-                    if !failover.targets_leader() {
+                    if !failover.plan.target_leader {
                         line.dial.replace(failover.after(&dial));
                     }
                 }
@@ -428,7 +423,7 @@ impl Load {
                     if self.failover.is_some() {
                         line.record_silence(link.connection.calls_open() > 0);
                     }
-                    line.sleep(cx);
+                    remember(&mut line.waker.borrow_mut(), cx);
                     return Poll::Pending;
                 }
                 Poll::Ready(Ok(())) => line.silent_since.set(None),
@@ -467,7 +462,7 @@ impl Load {
             match outcome {
                 Ok(response) => {
                     if let Some(failover) = &self.failover {
-                        failover.served().record(now_ns);
+                        failover.plan.served.record(now_ns);
                     }
                     let message_bytes = response.message_bytes;
                     self.record.borrow_mut().answered(now_ns, request.due_ns, message_bytes);
@@ -505,9 +500,5 @@ impl Line {
         } else if self.silent_since.get().is_none() {
             self.silent_since.set(Some(Instant::now()));
         }
-    }
-
-    fn sleep(&self, cx: &Context<'_>) {
-        remember(&mut self.waker.borrow_mut(), cx);
     }
 }

@@ -124,12 +124,8 @@ fn log_in(cli: &Cli, endpoints: Vec<Endpoint>) -> Result<Vec<Endpoint>, String> 
 }
 
 fn hash_kv(cli: &Cli, endpoint: &Endpoint) -> Result<(), String> {
-    let hash_kv = start::executor()?.run(control::hash_kv(endpoint));
-    let hash_kv = hash_kv.map_err(|error| format!("--check-hashkv: {error}"))?;
-    let summary = format!(
-        "\nHashKV Summary:\n\tHashKV: {}\n\tEndpoint: {}\n\tTime taken to get hashkv: {:?}\n\tDB size: {} bytes\n",
-        hash_kv.hash, hash_kv.endpoint, hash_kv.took, hash_kv.database_bytes
-    );
+    let summary = start::executor()?.run(control::hash_kv(endpoint));
+    let summary = summary.map_err(|error| format!("--check-hashkv: {error}"))?;
     match cli.common.output {
         Output::Text => print(&summary),
         // Standard output is one JSON document.

@@ -60,11 +60,6 @@ impl Record {
         }
     }
 
-    /// A record that also keeps latencies over time, for `--report`.
-    pub(crate) fn with_latencies() -> Record {
-        Record { latencies: Some(Latencies::new()), ..Record::new() }
-    }
-
     pub(crate) fn kind(&mut self, name: &'static str) -> &mut Kind {
         self.kinds.entry(name).or_insert_with(Kind::new)
     }

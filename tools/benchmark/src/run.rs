@@ -11,7 +11,7 @@ use crate::load::{LinePlan, Link, Load};
 use crate::record::Record;
 use crate::report::timeline::Latencies;
 use crate::scenarios::Scenario;
-use crate::scenarios::site::{Method, Site, SitePlan};
+use crate::scenarios::site::{Method, Site, ThreadPlan};
 use crate::start::{Begin, Gate, connect_all, executor, process_cpu};
 use crate::workload::Workload;
 use std::rc::Rc;
@@ -24,6 +24,7 @@ use urd_tools::progress::Progress;
 use urd_tools::report::{Failover, Latency, Report, histogram_pairs};
 use urd_tools::runtime::{self, Timer};
 
+#[derive(Clone)]
 pub(crate) enum Task {
     /// Requests that are all alike, for [`load`](crate::load).
     Alike(Workload),
@@ -39,20 +40,7 @@ pub(crate) struct Finished {
     pub(crate) begin: Instant,
 }
 
-/// The work of one thread. Returns `None` if another thread could not start.
-type Job = Box<dyn FnOnce(&Arc<Arrivals>, &Arc<Gate>) -> Result<Option<Record>, String> + Send>;
-
-/// The work of a thread with requests that are all alike.
-struct ThreadPlan {
-    lines: Vec<LinePlan>,
-    workload: Workload,
-    compaction: Option<Compaction>,
-    failover: Option<FailoverPlan>,
-    record: Record,
-}
-
 /// `--compact-interval` and `--compact-index-delta`, for one server.
-#[derive(Clone)]
 struct Compaction {
     endpoint: Endpoint,
     interval: Duration,
@@ -62,17 +50,13 @@ struct Compaction {
 impl Task {
     /// The task that the command line describes. Fails for an invalid combination of flags.
     pub(crate) fn new(cli: &Cli) -> Result<Task, String> {
-        let alike = match &cli.workload {
-            WorkloadArgs::Put(put) => Some(Workload::put(put, cli.common.seed)?),
+        Ok(match &cli.workload {
+            WorkloadArgs::Put(put) => Task::Alike(Workload::put(put, cli.common.seed)?),
             WorkloadArgs::Range(range) if cli.workload.is_alike() => {
-                Some(Workload::range(range, cli.common.seed)?)
+                Task::Alike(Workload::range(range, cli.common.seed)?)
             }
-            _ => None,
-        };
-        match alike {
-            Some(workload) => Ok(Task::Alike(workload)),
-            None => Ok(Task::Scenario(cli::scenario(cli)?)),
-        }
+            _ => Task::Scenario(cli::scenario(cli)?),
+        })
     }
 
     fn paths(&self) -> &[&'static str] {
@@ -99,31 +83,23 @@ pub(crate) fn run(
     let threads = lines.len();
     let conns = cli.common.conns as usize;
     let mut compaction = compaction(&cli.workload, endpoints);
-    let job = |(thread, lines): (usize, Vec<LinePlan>)| -> Job {
-        let record = match cli.common.page.is_wanted() {
-            true => Record::with_latencies(),
-            false => Record::new(),
-        };
-        match &task {
-            Task::Alike(workload) => {
-                let (workload, compaction) = (workload.clone(), compaction.take());
-                let failover = failover.clone();
-                let plan = ThreadPlan { lines, workload, compaction, failover, record };
-                Box::new(move |arrivals, gate| load_thread(plan, arrivals.clone(), gate))
-            }
-            Task::Scenario(scenario) => {
-                let failover = failover.clone();
-                let plan = SitePlan { thread, threads, conns, lines, failover, record };
-                let scenario = scenario.clone();
-                Box::new(move |arrivals, gate| site_thread(plan, scenario, arrivals, gate))
-            }
+    let gate = Arc::new(Gate::new(threads));
+    let job = |(thread, lines)| {
+        let mut record = Record::new();
+        record.latencies = cli.common.page.report.is_some().then(Latencies::new);
+        let plan = ThreadPlan { thread, threads, conns, lines, failover: failover.clone(), record };
+        let (task, compaction) = (task.clone(), compaction.take());
+        let (arrivals, gate) = (arrivals.clone(), gate.clone());
+        move || match task {
+            Task::Alike(workload) => load_thread(plan, workload, compaction, arrivals, &gate),
+            Task::Scenario(scenario) => site_thread(plan, scenario, arrivals, &gate),
         }
     };
-    let jobs: Vec<Job> = lines.into_iter().enumerate().map(job).collect();
+    let jobs = lines.into_iter().enumerate().map(job).collect();
 
     let shown = arrivals.clone();
     let progress = Progress::start(move || (shown.progress(), shown.taken()));
-    let done = on_threads(jobs, &arrivals);
+    let done = on_threads(jobs, &gate);
     drop(progress);
     let cpu_end = process_cpu();
     let (mut record, begin) = done?;
@@ -134,13 +110,11 @@ pub(crate) fn run(
 }
 
 /// Runs each job on its own thread, and merges their records.
-fn on_threads(jobs: Vec<Job>, arrivals: &Arc<Arrivals>) -> Result<(Record, Begin), String> {
-    let gate = Arc::new(Gate::new(jobs.len()));
-    let start = |job: Job| {
-        let (arrivals, gate) = (arrivals.clone(), gate.clone());
-        thread::spawn(move || job(&arrivals, &gate))
-    };
-    let handles: Vec<_> = jobs.into_iter().map(start).collect();
+fn on_threads(
+    jobs: Vec<impl FnOnce() -> Result<Option<Record>, String> + Send + 'static>,
+    gate: &Gate,
+) -> Result<(Record, Begin), String> {
+    let handles: Vec<_> = jobs.into_iter().map(thread::spawn).collect();
     let mut record = Record::new();
     let mut first_error = None;
     for handle in handles {
@@ -214,14 +188,14 @@ fn compaction(workload: &WorkloadArgs, endpoints: &[Endpoint]) -> Option<Compact
 
 /// Runs one thread's part of a scenario. `None` if another thread could not start.
 fn site_thread(
-    plan: SitePlan,
+    plan: ThreadPlan,
     scenario: Arc<dyn Scenario>,
-    arrivals: &Arc<Arrivals>,
+    arrivals: Arc<Arrivals>,
     gate: &Arc<Gate>,
 ) -> Result<Option<Record>, String> {
     let executor = executor().inspect_err(|_| gate.fail())?;
     executor.run(async {
-        let site = Site::open(plan, arrivals.clone(), gate.clone());
+        let site = Site::open(plan, arrivals, gate.clone());
         let site = site.await.inspect_err(|_| gate.fail())?;
         site.run(scenario.run(site.clone())).await
     })
@@ -230,19 +204,19 @@ fn site_thread(
 /// Runs one thread's part of a `Task::Alike`. `None` if another thread could not connect.
 fn load_thread(
     plan: ThreadPlan,
+    workload: Workload,
+    compaction: Option<Compaction>,
     arrivals: Arc<Arrivals>,
     gate: &Gate,
 ) -> Result<Option<Record>, String> {
     let executor = executor().inspect_err(|_| gate.fail())?;
     executor.run(async {
-        let connected =
-            connect_all(&plan.lines, |dial: Dial| async move { Link::connect(&dial).await });
-        let links = connected.await.inspect_err(|_| gate.fail())?;
+        let links = connect_all(&plan.lines, Link::connect).await.inspect_err(|_| gate.fail())?;
         if !gate.pass(&arrivals) {
             return Ok(None);
         }
-        let load = Load::new(arrivals, plan.workload, plan.lines, plan.failover, plan.record);
-        let compaction = plan.compaction.map(|c| runtime::spawn_local(compact(load.clone(), c)));
+        let load = Load::new(arrivals, workload, plan.lines, plan.failover, plan.record);
+        let compaction = compaction.map(|c| runtime::spawn_local(compact(load.clone(), c)));
         let record = load.run(links).await;
         if let Some(compaction) = compaction {
             compaction.cancel().await;

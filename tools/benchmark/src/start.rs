@@ -66,18 +66,17 @@ pub(crate) fn executor() -> Result<Executor, String> {
 }
 
 /// Makes all connections, many at the same time.
-pub(crate) async fn connect_all<T: 'static, F: Future<Output = Result<T, TransportError>>>(
+pub(crate) async fn connect_all<T: 'static, F>(
     plans: &[LinePlan],
-    connect: impl Fn(Dial) -> F + Clone + 'static,
-) -> Result<Vec<T>, String> {
+    connect: impl Fn(Dial) -> F,
+) -> Result<Vec<T>, String>
+where
+    F: Future<Output = Result<T, TransportError>> + 'static,
+{
     let mut connected = Vec::with_capacity(plans.len());
     for chunk in plans.chunks(CONNECTING_MAX) {
-        let begin = |plan: &LinePlan| {
-            let (connect, dial) = (connect.clone(), plan.dial.clone());
-            runtime::spawn_local(async move { connect(dial).await })
-        };
-        connected
-            .extend(try_join(chunk.iter().map(begin)).await.map_err(|error| error.to_string())?);
+        let tasks = chunk.iter().map(|plan| runtime::spawn_local(connect(plan.dial.clone())));
+        connected.extend(try_join(tasks).await.map_err(|error| error.to_string())?);
     }
     Ok(connected)
 }

@@ -1,6 +1,5 @@
 //! Where values are on an axis, and its ticks.
 
-use super::document::POINTS_PER_NINE;
 use super::unit::{self, Unit};
 
 /// Maximum number of steps between ticks.
@@ -134,12 +133,6 @@ impl Across {
                 [half].into_iter().chain(nines).collect()
             }
         }
-    }
-
-    /// A percentile axis with as many nines as the longest of `curves` has.
-    pub(super) fn of_curves<'a>(curves: impl Iterator<Item = &'a Vec<u64>>) -> Across {
-        let longest = curves.map(Vec::len).max().unwrap_or(0);
-        Across::Nines((longest.saturating_sub(1) / POINTS_PER_NINE).max(1))
     }
 }
 

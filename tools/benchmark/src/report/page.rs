@@ -120,7 +120,7 @@ fn end(runs: &[&Run]) -> f64 {
 }
 
 fn values(series: &[Series]) -> impl Iterator<Item = f64> + Clone {
-    series.iter().flat_map(|series| series.points.iter().filter_map(|(_, value)| *value))
+    series.iter().flat_map(Series::values)
 }
 
 fn throughput(runs: &[&Run]) -> String {
@@ -212,8 +212,8 @@ fn distribution(
     axis: Axis,
     curves: Vec<(usize, String, String, &Curve)>,
 ) -> Plot {
-    let across = Across::of_curves(curves.iter().map(|(.., curve)| *curve));
-    let Across::Nines(nines) = across else { unreachable!("invariant: it is of curves") };
+    let longest = curves.iter().map(|(.., curve)| curve.len()).max().unwrap_or(0);
+    let nines = (longest.saturating_sub(1) / POINTS_PER_NINE).max(1);
     let series = curves.into_iter().map(|(run, name, path, curve)| {
         let place = |nth: usize| nth as f64 / (nines * POINTS_PER_NINE) as f64;
         let points = curve.iter().enumerate();
@@ -227,7 +227,7 @@ fn distribution(
         title: title.into(),
         note: note.into(),
         axis,
-        across,
+        across: Across::Nines(nines),
         series: series.collect(),
         errors: Vec::new(),
         has_legend: false,

@@ -5,7 +5,6 @@
 
 use super::axis::{Across, Axis};
 use serde_json::json;
-use std::fmt::Write;
 
 /// Size of the drawing in its own units.
 const WIDTH: f64 = 1000.0;
@@ -27,7 +26,7 @@ pub(super) struct Series {
 }
 
 impl Series {
-    fn values(&self) -> impl Iterator<Item = f64> + Clone {
+    pub(super) fn values(&self) -> impl Iterator<Item = f64> + Clone {
         self.points.iter().filter_map(|(_, value)| *value)
     }
 
@@ -43,7 +42,7 @@ impl Series {
             // A line of length 0 is a dot.
             let (command, end) = if is_first { ("M", "h0") } else { ("L", "") };
             let (x, y) = (across * WIDTH, (1.0 - axis.place(value)) * HEIGHT);
-            write!(path, "{command}{x:.1} {y:.0}{end}").expect("invariant: a String grows");
+            path += &format!("{command}{x:.1} {y:.0}{end}");
             is_first = false;
         }
         path
@@ -66,32 +65,29 @@ impl Plot {
     pub(super) fn html(&self) -> String {
         let mut drawing = String::new();
         let mut labels = String::new();
-        let add = |to: &mut String, text: std::fmt::Arguments<'_>| {
-            to.write_fmt(text).expect("invariant: a String grows");
-        };
         let mut grid = String::new();
         for (place, label) in self.axis.ticks() {
             let down = 1.0 - place;
-            add(&mut grid, format_args!("M0 {:.0}h{WIDTH}", down * HEIGHT));
-            add(&mut labels, format_args!("<b style=\"top:{:.1}%\">{label}</b>", down * 100.0));
+            grid += &format!("M0 {:.0}h{WIDTH}", down * HEIGHT);
+            labels += &format!("<b style=\"top:{:.1}%\">{label}</b>", down * 100.0);
         }
         for (place, label) in self.across.ticks() {
-            add(&mut labels, format_args!("<i style=\"left:{:.1}%\">{label}</i>", place * 100.0));
+            labels += &format!("<i style=\"left:{:.1}%\">{label}</i>", place * 100.0);
         }
-        add(&mut drawing, format_args!("<path class=\"grid\" d=\"{grid}\"/>"));
+        drawing += &format!("<path class=\"grid\" d=\"{grid}\"/>");
         for series in &self.series {
             let (run, shade, line) = (series.run, series.shade, series.line(&self.axis));
             let many = if series.points.len() > MANY { " many" } else { "" };
             let class = format_args!("run{run} shade{shade}{many}");
-            add(&mut drawing, format_args!("<path class=\"{class}\" d=\"{line}\"/>"));
+            drawing += &format!("<path class=\"{class}\" d=\"{line}\"/>");
         }
         let mut dots = String::new();
         for &(across, value) in &self.errors {
             let y = (1.0 - self.axis.place(value)) * HEIGHT;
-            add(&mut dots, format_args!("M{:.1} {y:.0}h0", across * WIDTH));
+            dots += &format!("M{:.1} {y:.0}h0", across * WIDTH);
         }
         if !dots.is_empty() {
-            add(&mut drawing, format_args!("<path class=\"errors\" d=\"{dots}\"/>"));
+            drawing += &format!("<path class=\"errors\" d=\"{dots}\"/>");
         }
         format!(
             "<figure><figcaption><h3>{}</h3> <span>{}</span>{}</figcaption>\

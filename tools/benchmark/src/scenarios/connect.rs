@@ -21,17 +21,7 @@ pub(crate) struct ConnectArgs {
     resume: bool,
 }
 
-pub(crate) struct Connect {
-    resume: bool,
-}
-
-impl Connect {
-    pub(crate) fn new(args: &ConnectArgs) -> Connect {
-        Connect { resume: args.resume }
-    }
-}
-
-impl Requests for Connect {
+impl Requests for ConnectArgs {
     fn kind(&self, _: u64) -> &'static str {
         "connection"
     }

@@ -13,8 +13,8 @@ use crate::start::{executor, try_join};
 use bytes::Bytes;
 use clap::Args;
 use futures_lite::FutureExt;
+use rustix::process::Pid;
 use std::cell::RefCell;
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,6 +27,7 @@ use urd_tools::grpc::connection::Keep;
 use urd_tools::grpc::dial::Dial;
 use urd_tools::grpc::unary::framed;
 use urd_tools::keys::prefix_end;
+use urd_tools::process::proc_number;
 use urd_tools::runtime::{self, Timer};
 
 const ALONE: &str = "put-alone";
@@ -137,10 +138,9 @@ impl Fairness {
 
     /// Connects the clients that list. They wait for [`Listers::begins`].
     fn start_listers(self: &Arc<Self>, dial: &Dial) -> Listers {
-        let (begins, stops) = (Arc::default(), Arc::default());
+        let (begins, stops) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
         let (this, dial) = (self.clone(), dial.clone());
-        let (begin, stop): (Arc<AtomicBool>, Arc<AtomicBool>) =
-            (Arc::clone(&begins), Arc::clone(&stops));
+        let (begin, stop) = (begins.clone(), stops.clone());
         let thread = std::thread::spawn(move || {
             executor()?.run(async move {
                 let lists = Rc::new(RefCell::new(Lists::default()));
@@ -201,11 +201,11 @@ impl Fairness {
     /// Counts the server's memory until the task is cancelled.
     async fn watch_memory(self: Arc<Self>, site: Rc<Site>, listers: Arc<AtomicBool>) {
         let Some(pid) = self.args.server_pid else { return };
-        let status = PathBuf::from(format!("/proc/{pid}/status"));
+        let process = i32::try_from(pid).ok().and_then(Pid::from_raw);
         let mut peaks = [0_u64; 2];
         loop {
-            let bytes = std::fs::read_to_string(&status).ok().and_then(|status| resident(&status));
-            let Some(bytes) = bytes else {
+            let kib = process.and_then(|process| proc_number(process, "status", "VmRSS:").ok());
+            let Some(bytes) = kib.map(|kib| kib << 10) else {
                 let error = format!("--server-pid={pid}: there is no such process");
                 return site.failed(BESIDE, error);
             };
@@ -244,13 +244,6 @@ async fn is_set(flag: &AtomicBool) {
     while !flag.load(Ordering::SeqCst) {
         Timer::new(STOP_INTERVAL).await;
     }
-}
-
-/// The resident memory in a `/proc/PID/status`, in bytes.
-fn resident(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    Some(kib << 10)
 }
 
 impl Scenario for Fairness {
@@ -302,11 +295,5 @@ mod tests {
         let request = |due_ns| Arrival { number: 0, due_ns, retries: 0 };
         assert!(fairness.is_alone(&request(1_999_999_999)));
         assert!(!fairness.is_alone(&request(2_000_000_000)));
-    }
-
-    #[test]
-    fn memory_is_read_from_the_status_of_a_process() {
-        assert_eq!(resident("Name:\turd\nVmRSS:\t    2048 kB\nRssAnon: 7 kB\n"), Some(2 << 20));
-        assert_eq!(resident("Name:\tkthreadd\n"), None);
     }
 }

@@ -53,7 +53,7 @@ impl Method {
 }
 
 /// The plan of one thread.
-pub(crate) struct SitePlan {
+pub(crate) struct ThreadPlan {
     pub(crate) thread: usize,
     pub(crate) threads: usize,
     /// The number of connections of all threads together.
@@ -102,15 +102,12 @@ pub(crate) struct Client {
 impl Site {
     /// Makes the connections.
     pub(crate) async fn open(
-        plan: SitePlan,
+        plan: ThreadPlan,
         arrivals: Arc<Arrivals>,
         gate: Arc<Gate>,
     ) -> Result<Rc<Site>, String> {
-        let SitePlan { thread, threads, conns, lines, failover, record } = plan;
-        let channels = {
-            let failover = failover.clone();
-            connect_all(&lines, move |dial| connect(dial, failover.clone())).await?
-        };
+        let ThreadPlan { thread, threads, conns, lines, failover, record } = plan;
+        let channels = connect_all(&lines, |dial| connect(dial, failover.clone())).await?;
         let channels: Vec<Rc<Channel>> = channels.into_iter().map(Rc::new).collect();
         let mut clients = Vec::new();
         // One per round, so that consecutive clients use different connections.
@@ -163,16 +160,9 @@ impl Site {
 
     /// Waits until all threads are prepared, then starts the clock.
     pub(crate) fn begin(&self) -> Result<(), String> {
-        match self.gate.pass(&self.arrivals) {
-            true => {
-                self.begun.set(Begun::Yes);
-                Ok(())
-            }
-            false => {
-                self.begun.set(Begun::Never);
-                Err("another thread failed".into())
-            }
-        }
+        let passed = self.gate.pass(&self.arrivals);
+        self.begun.set(if passed { Begun::Yes } else { Begun::Never });
+        if passed { Ok(()) } else { Err("another thread failed".into()) }
     }
 
     /// Whether the clock has started.

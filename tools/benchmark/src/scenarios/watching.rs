@@ -248,10 +248,7 @@ impl Feed {
     /// Receives events until the stream ends or an event is wrong. Returns the reason.
     pub(super) async fn receive_events(&self, site: &Site, writes: &Writes) -> String {
         loop {
-            let taken = match self.next().await {
-                Ok(message) => self.absorb(site, writes, message),
-                Err(error) => Err(error),
-            };
+            let taken = self.next().await.and_then(|message| self.absorb(site, writes, message));
             if let Err(error) = taken {
                 return error;
             }

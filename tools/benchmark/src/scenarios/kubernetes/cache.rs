@@ -197,10 +197,7 @@ impl Cache {
         let begin = Instant::now();
         let receive = async {
             loop {
-                let taken = match self.next(&stream).await {
-                    Ok(message) => self.take(message, begin),
-                    Err(ended) => Err(ended),
-                };
+                let taken = self.next(&stream).await.and_then(|message| self.take(message, begin));
                 if let Err(ended) = taken {
                     return ended;
                 }
