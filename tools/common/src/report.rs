@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Lowest recorded latency. Shorter ones are recorded as this.
-pub const LATENCY_NS_MIN: u64 = 100;
+const LATENCY_NS_MIN: u64 = 100;
 /// Highest recorded latency, an hour. Longer ones are recorded as this.
-pub const LATENCY_NS_MAX: u64 = 3_600_000_000_000;
+const LATENCY_NS_MAX: u64 = 3_600_000_000_000;
 /// Significant decimal digits of a recorded latency.
 const LATENCY_DIGITS: u8 = 3;
 

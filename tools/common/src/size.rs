@@ -7,14 +7,9 @@ pub fn show_size(bytes: u64) -> String {
     if bytes < 10 {
         return format!("{bytes} B");
     }
-    let mut exponent = 0;
-    let mut unit = 1_u64;
-    while exponent + 1 < NAMES.len() && bytes / unit >= 1000 {
-        unit *= 1000;
-        exponent += 1;
-    }
-    let value = (bytes as f64 / unit as f64 * 10.0 + 0.5).floor() / 10.0;
-    let name = NAMES.get(exponent).unwrap_or(&"EB");
+    let exponent = bytes.ilog(1000);
+    let value = (bytes as f64 / 1000_u64.pow(exponent) as f64 * 10.0 + 0.5).floor() / 10.0;
+    let name = NAMES[exponent as usize];
     if value < 10.0 { format!("{value:.1} {name}") } else { format!("{value:.0} {name}") }
 }
 

@@ -77,10 +77,8 @@ impl Target {
         match &self.server {
             ServerAddress::Tcp(authority) => host(authority).to_owned(),
             ServerAddress::Unix(path) => {
-                let file = path.file_name().map(|name| name.to_string_lossy().into_owned());
                 // The file's name may look like an address with a port.
-                let file = file.unwrap_or_default();
-                host(&file).to_owned()
+                host(&path.file_name().unwrap_or_default().to_string_lossy()).to_owned()
             }
         }
     }

@@ -7,11 +7,7 @@ use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
-/// Remove the cluster with its data and logs; nothing may run there
-#[derive(Debug, clap::Args)]
-pub(crate) struct Args {}
-
-pub(crate) fn run(dir: &Path, _: &Args, out: &mut impl Write) -> Result<(), Failure> {
+pub(crate) fn run(dir: &Path, out: &mut impl Write) -> Result<(), Failure> {
     let cluster = Cluster::open(dir)?;
     let members = &cluster.settings.members;
     if let Some(member) = members.iter().find(|member| member.state() != State::Stopped) {

@@ -63,7 +63,8 @@ enum Command {
     /// Resume a paused member with SIGCONT
     Resume(signal::Args),
     Logs(logs::Args),
-    Clean(clean::Args),
+    /// Remove the cluster with its data and logs; nothing may run there
+    Clean,
 }
 
 fn main() -> ExitCode {
@@ -88,7 +89,7 @@ fn run(cli: &Cli, out: &mut impl Write) -> Result<(), Failure> {
         Command::Pause(args) => signal::run(&cli.dir, args, Action::Pause, out),
         Command::Resume(args) => signal::run(&cli.dir, args, Action::Resume, out),
         Command::Logs(args) => logs::run(&cli.dir, args, out),
-        Command::Clean(args) => clean::run(&cli.dir, args, out),
+        Command::Clean => clean::run(&cli.dir, out),
     }
 }
 

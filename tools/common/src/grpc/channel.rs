@@ -61,6 +61,7 @@ pub struct Stream {
     call: Rc<Call>,
 }
 
+#[derive(Default)]
 struct Shared {
     places: Places,
     /// [`Channel::leave`] was called: the driver drops the connection and connects to the next server.
@@ -90,6 +91,7 @@ enum LoginState {
 }
 
 /// The servers to which a channel may connect.
+#[derive(Default)]
 struct Places {
     dials: Vec<Dial>,
     /// Index of the current or last server.
@@ -159,17 +161,7 @@ impl Channel {
 
     fn new(places: Places, connected: (Transport, Connection<Rc<Call>>)) -> Channel {
         let link = Link::new(connected);
-        let shared = Rc::new(Shared {
-            places,
-            leaving: Cell::new(false),
-            waiting: RefCell::default(),
-            sending: RefCell::default(),
-            login: RefCell::default(),
-            waker: RefCell::default(),
-            dead: RefCell::default(),
-            bytes_sent: Cell::new(0),
-            bytes_received: Cell::new(0),
-        });
+        let shared = Rc::new(Shared { places, ..Shared::default() });
         let _driver = runtime::spawn_local(shared.clone().drive(link));
         Channel { shared, _driver }
     }
@@ -292,7 +284,7 @@ impl Shared {
     async fn drive(self: Rc<Self>, mut link: Link) {
         loop {
             let ended = poll_fn(|cx| self.poll_converse(cx, &mut link)).await;
-            let Link { transport, mut connection, used, .. } = link;
+            let Link { transport, connection, used, .. } = link;
             drop(transport);
             let reason = match ended {
                 Ended::Drained => None,
@@ -300,8 +292,6 @@ impl Shared {
                 Ended::Lost(error) => Some(error.to_string()),
             };
             if let Some(reason) = reason {
-                // Results from before the loss were delivered already.
-                connection.take_finished(&mut Vec::new());
                 fail(connection.abandon(), &reason);
             }
             let again = self.places.again(used).await;
@@ -350,11 +340,10 @@ impl Shared {
 
     fn start(&self, link: &mut Link) {
         let connection = &mut link.connection;
-        if let LoginState::Renewed(token) = &*self.login.borrow() {
-            connection.set_token(token.clone());
+        let is_renewing = matches!(*self.login.borrow(), LoginState::Renewing);
+        if !is_renewing && let LoginState::Renewed(token) = self.login.take() {
+            connection.set_token(token);
         }
-        let is_renewing =
-            matches!(self.login.replace_with(LoginState::settled), LoginState::Renewing);
         let mut waiting = self.waiting.borrow_mut();
         while connection.capacity() > 0 && !is_renewing {
             let Some(call) = waiting.pop_front() else { break };
@@ -418,9 +407,7 @@ impl Shared {
             call.end(at, outcome);
         }
     }
-}
 
-impl Shared {
     /// Whether a call that failed with `error` is to be sent again with a new token. Starts the login.
     fn renews_login(self: &Rc<Self>, error: &CallError, link: &Link) -> bool {
         let dial = &self.places.dials[self.places.current.get()];
@@ -438,16 +425,6 @@ impl Shared {
         })
         .detach();
         true
-    }
-}
-
-impl LoginState {
-    /// The state once the connection uses the new token.
-    fn settled(&mut self) -> LoginState {
-        match self {
-            LoginState::Renewing => LoginState::Renewing,
-            LoginState::Valid | LoginState::Renewed(_) => LoginState::Valid,
-        }
     }
 }
 

@@ -422,9 +422,7 @@ impl<T> Connection<T> {
             ErrorCode::REFUSED_STREAM => CallError::Unprocessed,
             code => CallError::Reset(code),
         };
-        if self.streams.contains_key(&head.stream) {
-            self.finish(head.stream, Err(error));
-        }
+        self.finish(head.stream, Err(error));
         Ok(())
     }
 
@@ -455,10 +453,7 @@ impl<T> Connection<T> {
             }
         }
         self.peer.known = true;
-        self.put_answer(
-            Head { length: 0, kind: kind::SETTINGS, flags: flag::ACK, stream: 0 },
-            &[],
-        )?;
+        self.put_answer(kind::SETTINGS, &[])?;
         self.upload();
         Ok(())
     }
@@ -471,16 +466,16 @@ impl<T> Connection<T> {
         if payload.len() != 8 {
             return Err(ConnectionError::Protocol("PING of the wrong size"));
         }
-        self.put_answer(Head { length: 8, kind: kind::PING, flags: flag::ACK, stream: 0 }, payload)
+        self.put_answer(kind::PING, payload)
     }
 
-    fn put_answer(&mut self, head: Head, payload: &[u8]) -> Result<(), ConnectionError> {
+    fn put_answer(&mut self, kind: u8, payload: &[u8]) -> Result<(), ConnectionError> {
         if self.output.len() > ANSWERS_BYTES_MAX && self.streams.is_empty() {
             return Err(ConnectionError::Protocol(
                 "the server sends PING or SETTINGS without reading the responses",
             ));
         }
-        head.put(&mut self.output);
+        Head { length: payload.len(), kind, flags: flag::ACK, stream: 0 }.put(&mut self.output);
         self.output.extend_from_slice(payload);
         Ok(())
     }
@@ -524,9 +519,8 @@ impl<T> Connection<T> {
 
     /// Sends RST_STREAM: the response is not needed any more.
     fn put_reset(&mut self, stream: u32) {
-        const CANCEL: u32 = 8;
         Head { length: 4, kind: kind::RST_STREAM, flags: 0, stream }.put(&mut self.output);
-        self.output.extend_from_slice(&CANCEL.to_be_bytes());
+        self.output.extend_from_slice(&ErrorCode::CANCEL.0.to_be_bytes());
     }
 
     fn finish(&mut self, stream: u32, outcome: Result<Response, CallError>) {

@@ -24,6 +24,7 @@ const SAMPLED_TRIPS: f64 = 1.5;
 const PING: [u8; 8] = *b"urd bdp?";
 
 /// The receive window of a connection, and the measurement by which all windows grow.
+#[derive(Default)]
 pub(super) struct Windows {
     /// Bytes that the server may send before the client opens the window again, on the connection and on each stream.
     size: u32,
@@ -42,15 +43,7 @@ pub(super) struct Windows {
 
 impl Windows {
     pub(super) fn new() -> Self {
-        Self {
-            size: WINDOW_DEFAULT as u32,
-            used: 0,
-            pinged: None,
-            sample: 0,
-            samples: 0,
-            round_trip: 0.0,
-            bandwidth_max: 0.0,
-        }
+        Self { size: WINDOW_DEFAULT as u32, ..Self::default() }
     }
 
     /// Counts a DATA frame of any stream.
