@@ -16,17 +16,17 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Archive {
     pub place: Destination,
-    /// `--archive-interval`.
+    /// `--archive-interval`: how often log entries are written to the archive.
     pub interval: Duration,
-    /// `--archive-retention`; zero means no limit.
+    /// `--archive-retention`: how far back the archive can restore; zero means no limit.
     pub retention: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Destination {
-    /// `--archive-dir`.
+    /// The archive is in the directory of `--archive-dir`.
     Directory(PathBuf),
-    /// `--archive-url` and `--archive-recipient`.
+    /// The archive is in the bucket of `--archive-url`, encrypted for the public keys of `--archive-recipient`, if any.
     Bucket(Address, Recipients),
 }
 
@@ -40,10 +40,10 @@ impl fmt::Display for Destination {
     }
 }
 
-/// `--restore-from` and `--restore-identity`.
+/// The archive from which a first start takes its data (`--restore-from`), and its private key (`--restore-identity`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restore {
-    /// A directory or a URL.
+    /// The directory or the URL of the archive to restore from.
     pub place: String,
     pub identity: Option<PathBuf>,
 }

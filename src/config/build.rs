@@ -224,7 +224,7 @@ fn auto_compaction(
         (mode, None) => match settings.read("auto-compaction-retention", values::nanoseconds)? {
             0 => Ok(AutoCompaction::Off),
             ..0 => off("it is negative"),
-            // etcd would read the duration's nanoseconds as the number of revisions to keep.
+            // A duration in revision mode turns compaction off. etcd would read its nanoseconds as a number of revisions.
             _ if mode == "revision" => {
                 off("write a number of revisions, or set --auto-compaction-mode=periodic")
             }

@@ -17,7 +17,7 @@ of --config-file has the names of flags as keys and replaces all other flags and
 A member ends with exit code 0 after SIGTERM or SIGINT, and when it was removed from its cluster; with 1 after an error; \
 and with 2 if the configuration is invalid.";
 
-/// The command line of a member.
+/// Describes the flags of `urd` to clap, which generates the manual page and the completion scripts.
 #[must_use]
 pub fn command() -> Command {
     let flags = FLAGS.iter().enumerate().filter_map(|(order, flag)| argument(flag, order));

@@ -26,7 +26,7 @@ const REQUEST_TIMEOUT: &str = "discovery-request-timeout";
 const KEEPALIVE_TIME: &str = "discovery-keepalive-time";
 const KEEPALIVE_TIMEOUT: &str = "discovery-keepalive-timeout";
 
-/// The shortest ping interval of gRPC for Go. Servers disconnect clients that ping more often than every 5 s.
+/// Minimum of `--discovery-keepalive-time`, as in gRPC for Go. Servers disconnect clients that ping more often than every 5 s.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// Where a new cluster finds its members.
@@ -34,29 +34,28 @@ const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 pub enum Discovery {
     /// SRV records in DNS.
     Dns(Domain),
-    /// Another cluster, the discovery cluster.
+    /// The members register at another running cluster, the discovery cluster.
     Registry(Box<Registry>),
 }
 
 /// The SRV records of the members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Domain {
-    /// `--discovery-srv`.
+    /// `--discovery-srv`: the domain whose SRV records name the members.
     pub name: String,
     /// `--discovery-srv-name`. If empty, the records have etcd's standard service names.
     pub service: String,
 }
 
-/// The discovery cluster.
+/// Settings for the discovery cluster: a running cluster at which new members register and find each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registry {
     /// `--discovery-token`, which identifies the new cluster.
     pub token: String,
     /// `--discovery-endpoints` and the settings for connecting to them.
     pub cluster: Source,
-    /// Timeouts of the connection.
+    /// Dial and keepalive timeouts of the connection to the discovery cluster.
     pub timing: Timing,
-    /// `--discovery-request-timeout`.
     pub request_timeout: Duration,
 }
 

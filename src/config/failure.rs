@@ -12,22 +12,20 @@ use urd_base::ownership;
 use super::names;
 use super::origin::Origin;
 
-/// An invalid configuration.
 #[derive(Debug, Error)]
 pub enum Failure {
-    /// An unknown flag.
     #[error("flag provided but not defined: -{name}{}", did_you_mean("--", *nearest))]
     UnknownFlag {
-        /// The name without dashes.
+        /// The unknown flag's name, without the leading dashes.
         name: String,
-        /// The known flag that is most similar.
+        /// The known flag that is most similar to the unknown one. The error suggests it.
         nearest: Option<&'static str>,
     },
     /// An argument that is neither a flag nor the value of one.
     #[error("{word:?} is not a valid flag{}", without_flag(*after, word))]
     NotAFlag {
         word: String,
-        /// The boolean flag before the argument, whose value the argument may be meant to be.
+        /// The boolean flag right before the stray argument, as in `--pre-vote false`. The error then suggests an equals sign.
         after: Option<&'static str>,
     },
     /// A flag without a name, or with too many dashes.
@@ -40,7 +38,7 @@ pub enum Failure {
     #[error("{}", invalid_value(.name, .boolean, .value, .origin, .reason))]
     InvalidValue {
         name: &'static str,
-        /// Whether the flag is a boolean: Go has a different text for these.
+        /// Whether the flag is a boolean. Go's flag package has a different error text for booleans.
         boolean: bool,
         value: String,
         /// Where the value was set.
@@ -53,11 +51,7 @@ pub enum Failure {
     NotUnicode(String),
     /// The configuration file cannot be read.
     #[error("read the configuration file {}: {error}{}", path.display(), ownership::explain(path, error))]
-    FileUnreadable {
-        path: PathBuf,
-        /// The system's error.
-        error: io::Error,
-    },
+    FileUnreadable { path: PathBuf, error: io::Error },
     /// The configuration file is invalid.
     #[error("configuration file {}, line {line}: {reason}", path.display())]
     FileInvalid {
@@ -70,9 +64,9 @@ pub enum Failure {
     /// Flags without an effect in this version. They are errors because ignoring them would cost security or data.
     #[error("{} cannot be used: {why}", named(flags))]
     Refused {
-        /// The flags with the same reason, and where each was set.
+        /// The flags that are refused for one common reason, and where each was set.
         flags: Vec<(&'static str, Origin)>,
-        /// The reason, and what to use instead.
+        /// Why the flags are refused, and what to use instead.
         why: &'static str,
     },
     /// Values that contradict each other or are out of range.
@@ -94,7 +88,7 @@ fn named(flags: &[(&str, Origin)]) -> String {
 /// Returns the advice for an argument that belongs to no flag.
 fn without_flag(after: Option<&str>, word: &str) -> String {
     let Some(flag) = after.and_then(names::find) else {
-        // Containers often repeat the program's name in the command, after the entry point of the image.
+        // Recognize a stray `etcd` or `urd`: containers often repeat the program's name after the entry point of the image.
         let program = word.rsplit('/').next();
         return if matches!(program, Some("etcd" | "urd")) {
             "; leave out the program's name".to_owned()

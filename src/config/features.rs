@@ -20,7 +20,7 @@ pub(super) fn is_on(settings: &Settings, gate: &str) -> Result<bool, Failure> {
     Ok(value(settings, gate)? == Some(true))
 }
 
-/// Warns of gates that are set to a value which they cannot have here.
+/// Warns of each feature gate that is set to a value that Urd ignores, because its behaviour is fixed.
 pub(super) fn warn(settings: &Settings, warnings: &mut Vec<String>) -> Result<(), Failure> {
     let (gates, from) = (settings.read("feature-gates", parse)?, settings.origin("feature-gates"));
     for (gate, _, effect) in GATES {
@@ -35,7 +35,7 @@ pub(super) fn warn(settings: &Settings, warnings: &mut Vec<String>) -> Result<()
 }
 
 impl Config {
-    /// Each gate of a single feature with its stage, and whether this member behaves as if it is on.
+    /// Name and stage of each feature gate except `AllAlpha` and `AllBeta`, and whether this member behaves as if it is on.
     pub fn features(&self) -> Vec<(&'static str, &'static str, bool)> {
         let features = GATES.iter().filter(|(gate, ..)| !gate.starts_with("All"));
         let is_on = |gate, effect| match (gate, effect) {

@@ -20,7 +20,7 @@ use super::settings::Settings;
 use super::yaml::{self, Entry, Node, Value};
 use super::{encoding, names};
 
-/// Keys that differ from the name of their flag.
+/// Keys of the configuration file, with their sections, that differ from the name of the flag that they set: (key, flag).
 const SECTIONS: &[(&str, &str)] = &[
     ("client-transport-security.cert-file", "cert-file"),
     ("client-transport-security.key-file", "key-file"),
@@ -37,7 +37,7 @@ const SECTIONS: &[(&str, &str)] = &[
         "client-skip-client-san-verification",
     ),
     ("peer-transport-security.ca-file", "peer-ca-file"),
-    // The key in the sample file of etcd 3.3.
+    // The sample configuration file of etcd 3.3 spells the key with a `peer-` prefix, so that spelling is accepted.
     ("peer-transport-security.peer-client-cert-auth", "peer-client-cert-auth"),
     ("peer-transport-security.cert-file", "peer-cert-file"),
     ("peer-transport-security.key-file", "peer-key-file"),
@@ -86,7 +86,7 @@ pub(super) fn read(
     let document = yaml::parse(&text)
         .map_err(|error| reader.invalid(error.line, with_advice(error.reason, &text)))?;
     match document.root.value {
-        // A file without keys.
+        // An empty file is valid and sets no flags.
         Value::Null => {}
         Value::Map(entries) => reader.section("", entries)?,
         Value::Scalar(_) | Value::List(_) => {
@@ -201,7 +201,8 @@ impl Reader<'_> {
         self.settings.set(flag, &value, Origin::File { path: self.path.to_owned(), key, line })
     }
 
-    /// Handles an unknown key. It is never an error without a value, because old sample files have many such keys.
+    /// Fails for an unknown key that looks misspelt or concerns security, and warns of any other. A key without a value only
+    /// gives a warning, because old sample files have many of those.
     fn unknown(&mut self, key: &str, line: usize, node: &Node) -> Result<(), Failure> {
         let nearest = nearest(key);
         let text = format!("unknown key {key:?}{}", did_you_mean("", nearest));

@@ -15,7 +15,7 @@ pub(super) enum Kind {
     /// A number of milliseconds, without a unit.
     Milliseconds,
     Duration,
-    /// A duration that may begin with days.
+    /// A duration that may begin with days, such as `7d`.
     Days,
     Text,
     /// Comma-separated texts.
@@ -24,13 +24,13 @@ pub(super) enum Kind {
     Urls,
     /// The value must be one of the listed words.
     Choice(&'static [&'static str]),
-    /// Comma-separated list of these words.
+    /// A comma-separated list. Each item must be one of the allowed words that the variant holds.
     Choices(&'static [&'static str]),
     /// A log level, in upper or lower case.
     Level,
-    /// Feature gates, see `gates`.
+    /// A list of feature gates, such as `A=true,B=false`.
     Gates,
-    /// Any text, or no value.
+    /// The flag takes any text, or no value.
     Ignored,
 }
 
@@ -117,23 +117,23 @@ pub(super) enum Support {
         group: Group,
         help: &'static str,
     },
-    /// A flag of etcd 3.7 that has no effect here.
+    /// A flag of etcd 3.7 that has no effect in Urd.
     Idle {
         why: &'static str,
     },
-    /// A flag of earlier versions of etcd that has no effect here.
+    /// A flag of earlier versions of etcd that has no effect in Urd.
     Removed {
         why: &'static str,
     },
-    /// An old name of the flag `to`.
+    /// An old name of a flag. Its value is moved to the current name.
     Renamed {
         to: &'static str,
     },
-    /// An old flag that sets this feature gate.
+    /// An old flag that a feature gate has replaced. The flag sets the gate.
     Gate {
         gate: &'static str,
     },
-    /// An error, because ignoring the flag would cost security or data.
+    /// Setting the flag is an error, because ignoring it would cost security or data.
     Refused {
         why: &'static str,
     },
@@ -146,7 +146,7 @@ pub(super) struct Flag {
     /// The default, which is parsed like a value that the user has set.
     pub(super) default: &'static str,
     pub(super) support: Support,
-    /// Values that need no warning and no error, because the program behaves like that anyway.
+    /// Values of an unsupported flag that give no warning or error, because they describe what Urd does anyway.
     pub(super) harmless: &'static [&'static str],
 }
 
@@ -162,7 +162,7 @@ impl Flag {
         matches!(self.support, Removed { .. } | Renamed { .. } | Gate { .. })
     }
 
-    /// Exempts these values of an unsupported flag from its warning or error.
+    /// Exempts the values in `harmless` from the warning or error of an unsupported flag.
     pub(super) const fn unless(mut self, harmless: &'static [&'static str]) -> Flag {
         self.harmless = harmless;
         self

@@ -16,7 +16,7 @@ pub(super) const ALL_ALPHA: &str = "AllAlpha";
 /// The effect of a feature gate in Urd.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Effect {
-    /// The gate is off by default. The text says what it turns on.
+    /// Urd implements the gate, which is off by default. The variant holds the gate's description for the docs.
     Used(
         #[cfg_attr(not(test), expect(dead_code, reason = "the docs are generated from it"))]
         &'static str,

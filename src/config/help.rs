@@ -45,7 +45,7 @@ pub(super) fn help() -> String {
     }
     section(&mut text, "Refused, because ignoring them would cost security or data", |support| {
         match support {
-            // The advice after the semicolon is only shown in errors.
+            // The help shows only the reason for a refusal. The advice after the semicolon is for error messages.
             Support::Refused { why } => why.split("; ").next(),
             _ => None,
         }

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 
 use urd_base::url::{Scheme, Url};
 
-/// A URL to listen on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListenUrl {
     url: Url,

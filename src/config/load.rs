@@ -13,9 +13,8 @@ use super::{Config, Failure, build, file, help, names};
 pub enum Loaded {
     /// Start a member.
     Run {
-        /// The valid configuration.
         config: Box<Config>,
-        /// Warnings for the log, which is not set up yet.
+        /// Warnings about the configuration. The caller logs them once it has set up logging.
         warnings: Vec<String>,
     },
     /// Print the help and exit with 0.

@@ -17,7 +17,7 @@ pub(super) fn build(settings: &Settings, warnings: &mut Vec<String>) -> Result<O
     let invalid = |reason: String| Err(Failure::Invalid(reason));
     match settings.text("logger") {
         "zap" => {}
-        // The default of etcd 3.4.
+        // `capnslog` was the default of etcd 3.4, so it gives a warning and no error.
         "capnslog" => {
             let from = settings.origin("logger").suffix();
             warnings.push(format!(
@@ -54,14 +54,14 @@ fn rotation(
     warnings: &mut Vec<String>,
 ) -> Result<Option<Rotation>, Failure> {
     if !settings.read(ENABLE_ROTATION, values::boolean)? {
-        // Many unit files contain etcd's default for this flag, which needs no warning.
+        // Warn of unused rotation settings only if they differ from etcd's default, which many unit files contain.
         if parse_rotation(settings.text(ROTATION)).ok() != Some(Rotation::default()) {
             let from = settings.origin(ROTATION).suffix();
             warnings.push(format!("--{ROTATION}{from} has no effect without --{ENABLE_ROTATION}"));
         }
         return Ok(None);
     }
-    // etcd rejects rotation without a log file. Here it is only a warning, because earlier versions of Urd accepted it.
+    // etcd rejects rotation without a log file. Urd only warns, because its earlier versions accepted that.
     let has_file = outputs.iter().any(|output| matches!(output, Output::File(_)));
     if !has_file && settings.path("audit-log").is_none() {
         let from = settings.origin(ENABLE_ROTATION).suffix();

@@ -72,7 +72,7 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Whether `--data-dir` is set. Otherwise the directory follows from the name.
     pub is_data_dir_given: bool,
-    /// `--wal-dir`. See [`Config::log_dir`].
+    /// `--wal-dir`: the directory of the write-ahead log. `None` puts the log inside the data directory.
     pub wal_dir: Option<PathBuf>,
 
     /// Addresses for clients: gRPC, and HTTP unless `listen_client_http_urls` is set. Not empty.
@@ -93,9 +93,9 @@ pub struct Config {
 
     /// The initial members, this one included.
     pub initial_cluster: InitialCluster,
-    /// How the first start finds the other members. `initial_cluster` then has only this one.
+    /// How the first start finds the other members. If set, `initial_cluster` has only this member.
     pub discovery: Option<Discovery>,
-    /// Why the flags of discovery cannot start a member without data. A member with data does not need them.
+    /// The error for unusable discovery flags. Only a first start fails with it: a member with data needs no discovery.
     pub first_start_error: Option<String>,
     /// `--initial-cluster-token`: an input of the ids of the cluster and its members, see [`urd_base::identity`].
     pub initial_cluster_token: String,
@@ -130,7 +130,7 @@ pub struct Config {
     pub max_txn_ops: usize,
     /// Maximum number of streams of a connection, in addition to [`urd_base::limits::STREAMS_PER_CONNECTION_MAX`].
     pub max_concurrent_streams: u32,
-    /// Pings of client connections.
+    /// Settings of HTTP/2 pings on client connections.
     pub grpc_keepalive: Keepalive,
 
     pub auto_compaction: AutoCompaction,
@@ -138,11 +138,11 @@ pub struct Config {
     pub quota_bytes: i64,
     /// `--auto-disarm`: whether the NOSPACE alarm is disarmed once there is free space.
     pub auto_disarm: bool,
-    /// `--scrub-interval`; zero for never.
+    /// `--scrub-interval`: how often all files are read to find damage; zero means only on request.
     pub scrub_interval: Duration,
-    /// `--auto-rejoin`.
+    /// `--auto-rejoin`: whether a member that starts with an empty data directory replaces its former membership.
     pub auto_rejoin: bool,
-    /// `--leader-priority`.
+    /// `--leader-priority`: the healthy member with the highest priority leads.
     pub leader_priority: u32,
     /// `--compress-values`: whether this member compresses long values.
     pub compress_values: bool,
@@ -207,16 +207,16 @@ pub enum ClusterState {
 pub enum AutoCompaction {
     /// There is no automatic compaction.
     Off,
-    /// Keeps the revisions of this most recent period.
+    /// Compacts the revisions that are older than the duration.
     Periodic(Duration),
     /// Keeps this number of revisions.
     Revision(i64),
 }
 
-/// HTTP/2 pings. As in etcd, zero turns a rule off.
+/// Settings of HTTP/2 pings on client connections. As in etcd, a duration of zero turns its check off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keepalive {
-    /// Clients that ping more often are disconnected.
+    /// Minimum time between a client's pings. A client that pings more often is disconnected.
     pub min_time: Duration,
     /// The server pings a client that sends nothing for this long.
     pub interval: Duration,
@@ -229,7 +229,7 @@ pub struct Keepalive {
 pub struct InitialCluster {
     /// The sorted peer URLs of each member, by name. Duplicates are kept, so that they can be reported.
     pub members: BTreeMap<String, Vec<Url>>,
-    /// Why the flag is invalid. Only the first start uses the flag: see [`Config::validate_first_start`].
+    /// The parse error of `--initial-cluster`, if any. Only a first start fails with it: see [`Config::validate_first_start`].
     pub malformed: Option<String>,
 }
 

@@ -13,17 +13,17 @@ use crate::traces;
 /// Settings of everything that observes requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Monitoring {
-    /// `--enable-pprof`.
+    /// `--enable-pprof`: whether CPU profiles are served at `/debug/pprof/`.
     pub serves_profiles: bool,
-    /// `--enable-console`.
+    /// `--enable-console`: whether the web page at `/console` is served.
     pub console: bool,
-    /// `--warning-apply-duration`.
+    /// `--warning-apply-duration`: a request that takes longer to be applied or read is logged.
     pub slow_apply: Duration,
-    /// `--warning-unary-request-duration`.
+    /// `--warning-unary-request-duration`: a unary call that takes longer is logged.
     pub slow_request: Duration,
-    /// `--audit-log`.
+    /// `--audit-log`: the file that records which user changed what. `None` means no audit log.
     pub audit_log: Option<PathBuf>,
-    /// `--enable-distributed-tracing`, with its other flags.
+    /// Settings of OpenTelemetry traces. `None` if no traces are sent.
     pub traces: Option<traces::Options>,
 }
 

@@ -3,7 +3,6 @@
 use super::flag::Flag;
 use super::table::FLAGS;
 
-/// Returns the flag `name`.
 pub(super) fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)
 }

@@ -9,7 +9,7 @@ use super::settings::Settings;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Network {
-    /// `--socket-reuse-port`.
+    /// `--socket-reuse-port`: whether listeners set `SO_REUSEPORT`.
     pub reuses_ports: bool,
     /// Timeouts of connections between members.
     pub peers: PeerTimeouts,
@@ -20,9 +20,9 @@ pub struct Network {
 /// How long a connection to another member may transfer no data. `None` means the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerTimeouts {
-    /// `--raft-read-timeout`.
+    /// `--raft-read-timeout`: the connection to a member that sends nothing for this long is closed.
     pub read: Option<Duration>,
-    /// `--raft-write-timeout`.
+    /// `--raft-write-timeout`: the connection to a member that accepts no data for this long is closed.
     pub write: Option<Duration>,
 }
 

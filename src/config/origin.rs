@@ -7,9 +7,8 @@ use std::path::PathBuf;
 pub enum Origin {
     /// The default of the flag.
     Default,
-    /// A flag.
     CommandLine,
-    /// This environment variable.
+    /// The value comes from the environment variable with the given name.
     Environment(String),
     /// The configuration file.
     File {

@@ -131,7 +131,7 @@ impl Environment {
         self.variables.remove_entry(&flag.variable()).filter(|(_, value)| !value.is_empty())
     }
 
-    /// The names of the remaining variables.
+    /// The names of the `ETCD_` variables that `take` has not removed.
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
         self.variables.keys().map(String::as_str)
     }
@@ -161,7 +161,7 @@ impl Environment {
                 settings.set(flag, &value, Origin::Environment(variable))?;
             }
         }
-        // The warning does not contain the value, which may be a secret.
+        // Warn of each unknown variable by its name only: its value may be a secret.
         for name in self.names() {
             let flag = name["ETCD_".len()..].to_ascii_lowercase().replace('_', "-");
             let nearest = names::nearest(&flag).filter(|known| names::is_misspelt(&flag, known));

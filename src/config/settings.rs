@@ -34,7 +34,7 @@ impl Settings {
     ) -> Result<(), Failure> {
         let value = match flag.kind.check(value) {
             Ok(value) => value,
-            // As in etcd, a variable or key of a removed flag may have any value.
+            // As in etcd, an invalid value of a removed flag is an error only on the command line, not in a variable or a file.
             Err(_) if flag.is_former() && origin != Origin::CommandLine => value.to_owned(),
             Err(reason) => return Err(invalid(flag, value, origin, reason)),
         };
@@ -108,8 +108,8 @@ impl Settings {
         }
     }
 
-    /// Moves the values of flags with old names to the current names, as etcd 3.6 does. etcd 3.7 ignores variables and keys with
-    /// old names, so they are no errors here: one that is invalid or contradicts the current name is left out.
+    /// Moves the values of flags with old names to the current names, as etcd 3.6 does. An old name in a variable or a file is
+    /// ignored with a warning if its value is invalid or the current name is set: etcd 3.7 ignores those names altogether.
     pub(super) fn apply_renames(&mut self, warnings: &mut Vec<String>) -> Result<(), Failure> {
         for flag in FLAGS {
             let Some(setting) = self.values.get(flag.name).cloned() else { continue };
@@ -173,7 +173,7 @@ impl Settings {
         if self.path(trusted).is_some() {
             return Some(format!("--{trusted} replaces it"));
         }
-        // etcd refuses the flag, and ignores the variable and the key.
+        // Without TLS, `ca-file` is refused only on the command line. As in etcd, it is ignored in a variable or a file.
         let is_flag = self.values.get(name)?.origin == Origin::CommandLine;
         let has_tls = self.path(certificate).is_some() || self.text(auto) == "true";
         (!is_flag && !has_tls).then(|| format!("there is no TLS without --{certificate}"))
@@ -203,7 +203,7 @@ impl Settings {
             }
             let from = setting.origin.suffix();
             match flag.support {
-                // `apply_renames` has replaced the old names.
+                // Supported flags need no warning, and `apply_renames` has already replaced the old names.
                 Support::Used { .. } | Support::Renamed { .. } | Support::Gate { .. } => {}
                 Support::Idle { why } => {
                     warnings.push(format!("--{name}{from} has no effect: {why}"));

@@ -296,16 +296,16 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Placement, "memory-limit", Text, "",
         "Memory that the member may use, such as 2GiB; if empty, the limit of its cgroup or all."),
 
-    // Refused, because ignoring them would make the member insecure.
+    // etcd's old flags for CA files are refused, because ignoring them would make the member insecure.
     refused("ca-file", Text, NO_CA_FILE),
     refused("peer-ca-file", Text, NO_CA_FILE),
 
-    // The old discovery. See `discovery::first_start_error`.
+    // Flags of etcd's removed discovery by URL. `discovery::first_start_error` refuses a first start that needs them.
     idle("discovery", Text, V2_DISCOVERY).unless(&[""]),
     idle("discovery-fallback", Choice(&["exit", "proxy"]), V2_DISCOVERY_DETAIL).unless(&["exit"]),
     idle("discovery-proxy", Text, V2_DISCOVERY_DETAIL),
 
-    // Data.
+    // etcd's flags for storage that have no effect in Urd.
     idle("unsafe-no-fsync", Bool, "acknowledged writes are always durable").unless(&["false"]),
     idle("max-snapshots", Unsigned, "only the newest checkpoint is kept"),
     idle("max-wals", Unsigned, "log segments are reused"),
@@ -317,12 +317,12 @@ pub(super) const FLAGS: &[Flag] = &[
     idle("compaction-batch-limit", Integer, COMPACTION),
     idle("compaction-sleep-interval", Duration, COMPACTION),
 
-    // Members, watches, requests.
+    // etcd's flags for the v2 API, elections and downgrades that have no effect in Urd.
     idle("v2-deprecation", Choices(V2_DEPRECATION), "etcd 3.7 ignores it too; --enable-v2=false turns the v2 API off"),
     idle("initial-election-tick-advance", Bool, "a single member elects itself at once, others wait for --election-timeout"),
     idle("downgrade-check-time", Duration, NO_DOWNGRADE_CHECK),
 
-    // Removed from etcd.
+    // Flags that etcd has removed or renamed, and that old unit files still contain.
     removed("experimental-enable-v2v3", Text, "the v2 API has its own keys, as in etcd 3.4"),
     removed("debug", Bool, "use --log-level=debug").unless(&["false"]),
     removed("log-output", Text, "use --log-outputs"),

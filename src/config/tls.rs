@@ -16,9 +16,9 @@ pub struct Tls {
     pub client: tls::Settings,
     /// TLS settings for peer URLs with `https://`, and for connections to other members.
     pub peer: tls::Settings,
-    /// `--auto-tls`: this member generates the certificate of `client`.
+    /// `--auto-tls`: this member generates a self-signed certificate for its client port.
     pub client_auto: bool,
-    /// `--peer-auto-tls`: this member generates the certificate of `peer`.
+    /// `--peer-auto-tls`: this member generates a self-signed certificate for its peer port.
     pub peer_auto: bool,
     /// Validity of a generated certificate in years.
     pub self_signed_years: u32,
@@ -79,14 +79,15 @@ pub(super) fn build(settings: &Settings, warnings: &mut Vec<String>) -> Result<T
         self_signed_years: settings.read("self-signed-cert-validity", |text| {
             let is_in_file =
                 matches!(settings.origin("self-signed-cert-validity"), Origin::File { .. });
-            // As in etcd, zero in a file means one year.
+            // As in etcd, a certificate validity of zero in the configuration file means one year.
             let years = values::unsigned(text)?.max(u64::from(is_in_file));
             u32::try_from(years).map_err(|_| "value out of range".to_owned())
         })?,
     })
 }
 
-/// The address that the feature gate `SetMemberLocalAddr` chooses, by etcd's rule.
+/// The source address of peer connections with the feature gate `SetMemberLocalAddr`. As in etcd, it is the first advertised peer
+/// IP address that is neither loopback nor unspecified.
 fn local_address(
     settings: &Settings,
     warnings: &mut Vec<String>,
@@ -135,7 +136,7 @@ fn common(settings: &Settings, warnings: &mut Vec<String>) -> Result<tls::Settin
         let names: Vec<&str> = lacking.iter().map(|suite| suite.name()).collect();
         let names = names.join(",");
         if supported.is_empty() && max_version == Version::Tls13 {
-            // Suites of TLS 1.2 that are not listed must stay off, and an empty list would allow all.
+            // No listed cipher suite is supported, so turn TLS 1.2 off: an empty list of suites would allow all of them.
             min_version = Version::Tls13;
             warnings
                 .push("--cipher-suites has no supported suite: only TLS 1.3 is used".to_owned());
@@ -197,7 +198,7 @@ impl Flags {
             return Ok((given, is_auto));
         }
         if !is_auto {
-            // etcd checks these flags only with a certificate.
+            // Without a certificate, contradictory TLS flags only give a warning, because etcd does not check them in that case.
             let Err(reason) = self.validate(&given) else { return Ok((given, false)) };
             warnings.push(format!("{reason}: they are ignored without --{}", self.cert_file));
             let tls::Settings { trusted_ca_file, client_cert_auth, crl_file, .. } = given;
@@ -234,7 +235,7 @@ impl Flags {
         })
     }
 
-    /// Checks the settings without the URLs.
+    /// Checks that a client certificate comes with its key, and that allowed common names and host names are not both set.
     fn validate(&self, settings: &tls::Settings) -> Result<(), String> {
         let Flags { client_cert_file, client_key_file, .. } = self;
         if settings.client_cert_file.is_some() != settings.client_key_file.is_some() {

@@ -23,7 +23,7 @@ pub(super) fn build(
         }
         return Ok(None);
     }
-    // As in etcd, an unusable address costs only the traces.
+    // As in etcd, an invalid collector address does not prevent the start: it turns tracing off with a warning.
     let collector = settings.read(ADDRESS, collector);
     let collector =
         collector.inspect_err(|error| warnings.push(format!("no traces are sent: {error}")));

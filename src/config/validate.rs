@@ -45,7 +45,7 @@ impl Config {
                 self.name
             ));
         };
-        // A cluster knows a joining member by the URLs that it was added with.
+        // Compare peer URLs only for a new cluster: an existing one knows a joining member by the URLs it was added with.
         if self.initial_cluster_state == ClusterState::New {
             let (is_same, reason) = match are_same(listed, &self.initial_advertise_peer_urls) {
                 Ok(is_same) => (is_same, String::new()),
@@ -208,7 +208,7 @@ fn overlap(one: &ListenAddress, other: &ListenAddress) -> bool {
     let (one_ip, other_ip) = (one.ip(), other.ip());
     let is_any = one_ip.is_unspecified() || other_ip.is_unspecified();
     let meets = one_ip == other_ip || is_any && one_ip.is_ipv4() == other_ip.is_ipv4();
-    // Port 0 means any free port.
+    // Port 0 never conflicts, because the kernel chooses a free port.
     one.port() == other.port() && one.port() != 0 && meets
 }
 

@@ -75,7 +75,7 @@ struct Tree<'a> {
     events: Parser<'a, StrInput<'a>>,
     /// By the id of the anchor: its node, and the number of nodes in it.
     anchors: BTreeMap<usize, (Node, usize)>,
-    /// Nodes so far, with aliases resolved.
+    /// The number of nodes parsed so far. An alias counts with all nodes of its anchor.
     nodes: usize,
 }
 
@@ -182,7 +182,7 @@ fn scalar(text: String, style: ScalarStyle, tag: Option<&Tag>) -> Value {
     if plain && matches!(text.as_str(), "" | "~" | "null" | "Null" | "NULL") {
         return Value::Null;
     }
-    // The final line breaks of a block are layout, not part of the value.
+    // Trim the final line breaks of a block scalar: they are layout, not part of the value.
     let is_block = matches!(style, ScalarStyle::Literal | ScalarStyle::Folded);
     let text = if is_block { text.trim_end_matches('\n').to_owned() } else { text };
     Value::Scalar(text)
