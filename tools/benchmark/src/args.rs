@@ -106,7 +106,7 @@ pub(crate) struct PutArgs {
     pub(crate) check_hashkv: bool,
 }
 
-// The pairs that are put. A doc comment would become the help text of every command.
+// Flags for the keys and values of puts. No doc comment: clap would make it the help text of every command.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Pairs {
     /// Bytes of a key
@@ -121,7 +121,7 @@ pub(crate) struct Pairs {
 }
 
 impl Pairs {
-    /// Fails if the keys are too short for their number.
+    /// Fails if `--key-size` is too small for `--key-space-size` different keys.
     pub(crate) fn check(&self) -> Result<(), String> {
         check_key_size(self.key_size, self.key_space_size)
     }
@@ -198,12 +198,12 @@ impl Amount {
     }
 }
 
-/// Limits of a run.
+/// The rate and the number of requests that a workload's flags set.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     pub(crate) rate: u64,
     pub(crate) total: Option<u64>,
-    /// The total if neither total nor duration is given.
+    /// The number of requests if the command line limits neither their number nor the duration.
     pub(crate) total_default: Option<u64>,
 }
 
@@ -219,7 +219,7 @@ impl Common {
         flags.load(protocol).map_err(|error| error.to_string())
     }
 
-    /// The user. Asks for a password if there is none.
+    /// The credentials of `--user` and `--password`. Prompts for the password if only a name is given.
     pub(crate) fn credentials(&self) -> Result<Credentials, String> {
         let given = |secret: &Option<Secret>| secret.clone().unwrap_or_default();
         let credentials = Credentials::of_user(&given(&self.user), &given(&self.password), || {

@@ -35,7 +35,7 @@ pub(crate) struct Arrivals {
     start: OnceLock<Instant>,
     next: AtomicU64,
     total: u64,
-    /// Requests per second; 0 in a closed loop.
+    /// Requests per second. 0 means a closed loop: each client sends its next request when it has a response.
     rate: u64,
     duration_ns: u64,
 }
@@ -48,7 +48,7 @@ impl Arrivals {
         Arrivals { start: OnceLock::new(), next: AtomicU64::new(0), total, rate, duration_ns }
     }
 
-    /// Starts the clock, unless another thread has started it.
+    /// Returns the start time of the run. The first call, on any thread, starts the clock.
     pub(crate) fn start(&self) -> Instant {
         *self.start.get_or_init(Instant::now)
     }
@@ -72,12 +72,12 @@ impl Arrivals {
         self.rate > 0
     }
 
-    /// Whether the duration is over at `now_ns`.
+    /// Whether the run's `--duration` is over at `now_ns`.
     pub(crate) fn is_past(&self, now_ns: u64) -> bool {
         now_ns >= self.duration_ns
     }
 
-    /// Requests taken so far.
+    /// The number of requests that clients have claimed so far.
     pub(crate) fn taken(&self) -> u64 {
         self.next.load(Ordering::Relaxed).min(self.total)
     }

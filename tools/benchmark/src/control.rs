@@ -72,7 +72,7 @@ pub(crate) async fn leader(
     }
 }
 
-/// A line for each failed request.
+/// Joins the errors in `responses` to a text with one line for each.
 fn errors<T>(responses: &[Result<T, UnaryError>]) -> String {
     let errors = responses.iter().filter_map(|response| response.as_ref().err());
     errors.map(|error| format!("\n{error}")).collect()

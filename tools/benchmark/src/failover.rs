@@ -20,18 +20,18 @@ use urd_tools::grpc::unary::UnaryError;
 use urd_tools::members;
 use urd_tools::runtime::Timer;
 
-/// Pause after a failed attempt. Short compared with an election.
+/// Pause before a failed request or connection is tried at another member. Short compared with an election.
 pub(crate) const PAUSE: Duration = Duration::from_millis(20);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// A connection with open calls that receives nothing for this time has failed. etcd itself ends a request after 7 s,
 /// with a more precise error.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(8);
-/// Timeout of a request while its connection receives data: that of Kubernetes' API servers.
+/// Timeout of a request whose connection still receives data. Kubernetes' API servers have the same timeout.
 pub(crate) const REQUEST_MAX: Duration = Duration::from_secs(60);
 /// The run ends after this time without any response.
 pub(crate) const HOPELESS_AFTER: Duration = Duration::from_secs(60);
 
-/// Errors that another member, or the same one later, would not give.
+/// Tells whether an error is transient, so that the request may succeed at another member or later.
 pub(crate) trait TryElsewhere {
     fn means_try_elsewhere(&self) -> bool;
 }
@@ -67,7 +67,7 @@ impl TryElsewhere for UnaryError {
     }
 }
 
-/// Times of successful responses, of all threads.
+/// Tracks the last successful response of any thread, and the longest gap between two responses.
 #[derive(Debug, Default)]
 pub(crate) struct Served {
     last_ns: AtomicU64,
@@ -105,7 +105,7 @@ pub(crate) struct FailoverPlan {
     pub(crate) served: Arc<Served>,
 }
 
-/// The failover of one thread.
+/// Chooses the member to which a thread's lost connections reconnect.
 pub(crate) struct Failover {
     pub(crate) plan: FailoverPlan,
     /// The result of the last search for the leader (an index in `places`), with the time at which the search began.
@@ -119,7 +119,7 @@ impl Failover {
         Failover { plan, leader: RefCell::default(), asking: Cell::new(false) }
     }
 
-    /// Connects to the leader, or to the endpoint after `dial`'s. Tries once. An error is counted by its text.
+    /// Tries once to connect: to the leader with `--target-leader`, else to the endpoint that follows `dial`'s in the list.
     pub(crate) async fn connect<T>(
         &self,
         dial: &Dial,
@@ -134,7 +134,7 @@ impl Failover {
         Ok((dial.clone(), transport, connection))
     }
 
-    /// The endpoint after that of `dial`.
+    /// The endpoint that follows `dial`'s in the list of all endpoints, round-robin.
     pub(crate) fn after(&self, dial: &Dial) -> Dial {
         self.plan.places[self.place_after(dial)].1.clone()
     }

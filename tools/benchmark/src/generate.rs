@@ -2,10 +2,9 @@
 
 use bytes::Bytes;
 
-/// The longest varint.
 const VARINT_BYTES_MAX: usize = 10;
 
-/// Whether keys of `key_size` bytes can hold the numbers below `space`.
+/// Fails unless keys of `key_size` bytes can hold all numbers below `space`.
 pub(crate) fn check_key_size(key_size: u32, space: u64) -> Result<(), String> {
     let varint_bytes = varint(space - 1).1;
     if varint_bytes > key_size as usize {
@@ -29,7 +28,7 @@ pub(crate) fn value(seed: u64, size: u32) -> Bytes {
     (0..size).map(|nth| printable(mixed(seed, u64::from(nth)))).collect()
 }
 
-/// A signed (zigzag) varint, zeros after it, and its length. `value` must fit in an `i64`.
+/// Encodes `value`, which must fit in an `i64`, as a zigzag varint. Returns the zero-padded bytes and the varint's length.
 pub(crate) fn varint(value: u64) -> ([u8; VARINT_BYTES_MAX], usize) {
     let mut bytes = [0; VARINT_BYTES_MAX];
     let mut rest = value << 1;

@@ -8,7 +8,7 @@
 //! which wait for the next connection for at most the dial timeout. After that the connection and its clients end. With
 //! `--survive-failover` the calls are sent again over a connection to another member ([`failover`]).
 //!
-//! Calls that are refused because their token has expired are sent again once with a new token.
+//! Calls that are refused because their token has expired are sent again with a new token.
 
 use crate::arrivals::{Arrival, Arrivals, Claim};
 use crate::failover::{self, Failover, FailoverPlan, TryElsewhere};
@@ -48,9 +48,9 @@ pub(crate) struct Load {
     lines: Vec<Line>,
     /// The state of `--survive-failover`. `None`: failed requests are not repeated at another member.
     failover: Option<Failover>,
-    /// The lines of idle clients. The longest idle one is first. Open loop only.
+    /// The connection index of each idle client, longest idle first. Only used with `--rate`.
     idle: RefCell<VecDeque<usize>>,
-    /// Woken when a client becomes idle.
+    /// Waker of the task that hands due requests to idle clients. It is woken when a client becomes idle.
     pacer: RefCell<Option<Waker>>,
     /// There are no further requests.
     over: Cell<bool>,
@@ -59,12 +59,12 @@ pub(crate) struct Load {
 /// One of the `--conns` connections with its clients. A line outlives reconnections; its current connection is a `Link`.
 struct Line {
     plan: LinePlan,
-    /// Requests that were taken and not sent yet.
+    /// Requests that this connection's clients have claimed from the schedule and not sent yet.
     queue: RefCell<VecDeque<Arrival>>,
     waker: RefCell<Option<Waker>>,
-    /// Connecting again has failed.
+    /// Reconnecting has failed, so the connection's clients get no further requests.
     dead: Cell<bool>,
-    /// The current or last server.
+    /// The server of the current connection, or of the last attempt to connect.
     dial: RefCell<Dial>,
     /// The server returned an error that another member would not give: start no calls on this connection.
     leaving: Cell<bool>,
@@ -74,7 +74,7 @@ struct Line {
     silent_since: Cell<Option<Instant>>,
 }
 
-/// The current connection of a line.
+/// An open socket with its HTTP/2 state. A reconnection replaces it.
 pub(crate) struct Link {
     transport: Transport,
     connection: Connection<Arrival>,
@@ -82,9 +82,9 @@ pub(crate) struct Link {
     finished: u64,
 }
 
-/// Why a link ended.
+/// Why the exchange of requests on a connection stopped.
 enum Ended {
-    /// All requests of the run have ended, as far as this line is concerned.
+    /// The run has no further requests, and none is open or queued on this connection.
     Over,
     /// The server accepts no further calls on this connection.
     Drained,
@@ -148,11 +148,11 @@ impl Load {
         self.failover.is_some() && error.means_try_elsewhere()
     }
 
-    /// Runs the load over `links`, one for each plan. Returns the record.
+    /// Sends the thread's requests over the connections in `links` until the run ends. Returns the results.
     pub(crate) async fn run(self: Rc<Self>, links: Vec<Link>) -> Record {
         let clients: usize = self.lines.iter().map(|line| line.plan.clients).sum();
         self.over.set(clients == 0);
-        // Clients take turns over the connections, one each per round.
+        // Give each client its first request, round-robin over the connections.
         let now_ns = self.arrivals.now_ns();
         let rounds = self.lines.iter().map(|line| line.plan.clients).max().unwrap_or(0);
         for round in 0..rounds {
@@ -172,7 +172,7 @@ impl Load {
         self.record.replace(Record::new())
     }
 
-    /// Gives a client of line `nth` the next request.
+    /// Claims the next request for a client of connection `nth`. The client becomes idle if no request is due yet.
     fn next(&self, nth: usize, now_ns: u64) {
         match self.arrivals.claim(now_ns) {
             Claim::Taken(request) => self.lines[nth].queue.borrow_mut().push_back(request),
@@ -188,7 +188,7 @@ impl Load {
 
     fn set_over(&self) {
         if !self.over.replace(true) {
-            // Wake all lines: one with only idle clients would never notice the end.
+            // Wake the tasks of all connections: one with only idle clients would never notice the end of the run.
             self.lines.iter().for_each(Line::wake);
         }
     }
@@ -233,7 +233,7 @@ impl Load {
         }
     }
 
-    /// The task of a line: its connection, and the next one after a loss.
+    /// The task of connection `nth`: exchanges requests until the run ends, and reconnects after each loss.
     async fn drive(self: Rc<Self>, nth: usize, mut link: Link) {
         let line = &self.lines[nth];
         loop {
@@ -298,7 +298,7 @@ impl Load {
         }
     }
 
-    /// Waits until line `nth` has been silent for too long.
+    /// Waits until connection `nth` has had open calls and received nothing for `SILENCE_MAX`.
     async fn silence(&self, nth: usize) -> Ended {
         loop {
             Timer::new(failover::SILENCE_MAX / 8).await;
@@ -309,8 +309,7 @@ impl Load {
         }
     }
 
-    /// Connects a line again, to the server that `failover` chooses. `None` if the line has ended; an error if no
-    /// server responds.
+    /// Reconnects to the server that the failover chooses. `None` if the run ends first; an error if no server responds.
     async fn elsewhere(
         &self,
         failover: &Failover,
@@ -321,7 +320,7 @@ impl Load {
         let mut pause = if used { Duration::ZERO } else { failover::PAUSE };
         loop {
             if self.arrivals.is_past(self.arrivals.now_ns()) {
-                // The failure is counted already.
+                // The run's duration is over, so drop the requests that wait for a retry. Their errors are already counted.
                 line.queue.borrow_mut().clear();
                 self.set_over();
             }
@@ -369,7 +368,7 @@ impl Load {
         }
     }
 
-    /// Repeats a failed request of line `nth` elsewhere.
+    /// Counts a tolerated error, and queues its request for a retry at another member unless the run's duration is over.
     fn ask_again(&self, nth: usize, request: Arrival, now_ns: u64, error: String) {
         self.record.borrow_mut().survived(now_ns, error);
         match self.arrivals.is_past(now_ns) {
@@ -378,14 +377,14 @@ impl Load {
         }
     }
 
-    /// Ends a line that cannot connect again. Its waiting requests fail.
+    /// Gives up connection `nth` after reconnecting or logging in has failed. Its queued requests count as errors.
     fn give_up(&self, nth: usize, error: &str) {
         let line = &self.lines[nth];
         line.dead.set(true);
         let mut record = self.record.borrow_mut();
         let now_ns = self.arrivals.now_ns();
         let waiting = std::mem::take(&mut *line.queue.borrow_mut());
-        // The loss is an error even without a waiting request.
+        // Count an error for each waiting request, and at least one for the lost connection.
         for _ in 0..waiting.len().max(1) {
             record.failed(now_ns, error.to_owned());
         }
@@ -446,7 +445,7 @@ impl Load {
         }
     }
 
-    /// Whether a call of line `nth` failed because of its token. Then the line logs in again.
+    /// Whether a call failed because its auth token has expired. If so, marks connection `nth` for a new login.
     fn has_expired(&self, nth: usize, error: &CallError) -> bool {
         let line = &self.lines[nth];
         let expired = error.needs_login() && line.plan.dial.login.is_some();

@@ -128,7 +128,7 @@ fn hash_kv(cli: &Cli, endpoint: &Endpoint) -> Result<(), String> {
     let summary = summary.map_err(|error| format!("--check-hashkv: {error}"))?;
     match cli.common.output {
         Output::Text => print(&summary),
-        // Standard output is one JSON document.
+        // With JSON output the summary goes to stderr, so that stdout stays one JSON document.
         Output::Json => {
             complain(&summary);
             Ok(())
@@ -142,6 +142,6 @@ fn print(text: &str) -> Result<(), String> {
 }
 
 fn complain(text: &str) {
-    // If this fails, the exit code still reports the error.
+    // A failed write to stderr is ignored: the exit code still reports any error.
     writeln!(io::stderr(), "benchmark: {text}").ok();
 }

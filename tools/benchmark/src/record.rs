@@ -30,7 +30,7 @@ pub(crate) struct Record {
 pub(crate) struct Kind {
     histogram: Histogram<u64>,
     errors: u64,
-    /// The first start and the last end.
+    /// When the first request of this kind started, and when the last one ended.
     span: Option<(Instant, Instant)>,
 }
 

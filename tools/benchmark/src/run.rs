@@ -26,7 +26,7 @@ use urd_tools::runtime::{self, Timer};
 
 #[derive(Clone)]
 pub(crate) enum Task {
-    /// Requests that are all alike, for [`load`](crate::load).
+    /// Independent unary calls of one kind (put or range), which [`load`](crate::load) sends.
     Alike(Workload),
     /// A workload with several steps or streams.
     Scenario(Arc<dyn Scenario>),
@@ -40,7 +40,7 @@ pub(crate) struct Finished {
     pub(crate) begin: Instant,
 }
 
-/// `--compact-interval` and `--compact-index-delta`, for one server.
+/// A periodic compaction beside the puts, set by `--compact-interval` and `--compact-index-delta`.
 struct Compaction {
     endpoint: Endpoint,
     interval: Duration,
@@ -67,7 +67,7 @@ impl Task {
     }
 }
 
-/// Runs the workload with connections to `endpoints`, which may later go to `others` too.
+/// Runs the workload against `endpoints`. With `--survive-failover`, lost connections move to one of `others`.
 pub(crate) fn run(
     cli: &Cli,
     endpoints: &[Endpoint],
@@ -161,7 +161,7 @@ fn failover(
     endpoints: &[Endpoint],
     paths: &[&'static str],
 ) -> Result<FailoverPlan, String> {
-    // The host name of a stopped member may not resolve. One that does is enough.
+    // Skip endpoints whose host name does not resolve, as that of a stopped member may not. Fail only if none resolves.
     let place = |endpoint: &Endpoint| Ok((endpoint.clone(), dial(cli, endpoint, paths)?));
     let (known, unknown): (Vec<_>, Vec<_>) =
         endpoints.iter().map(place).partition(|place: &Result<_, String>| place.is_ok());

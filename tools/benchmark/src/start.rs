@@ -12,7 +12,7 @@ use urd_tools::runtime::{self, Executor};
 use crate::arrivals::Arrivals;
 use crate::load::LinePlan;
 
-/// Connections that a thread makes at the same time. A listener's backlog is limited.
+/// Maximum number of connections that a thread opens at the same time, so that the server's listen backlog does not overflow.
 const CONNECTING_MAX: usize = 64;
 
 /// Starts all threads at the same time.
@@ -92,7 +92,7 @@ pub(crate) async fn try_join<T: 'static, E: 'static>(
     Ok(results)
 }
 
-/// User and system time of all threads, with those of the kernel's ring workers.
+/// User and system time of all threads of this process, including io_uring's kernel workers.
 pub(crate) fn process_cpu() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32)

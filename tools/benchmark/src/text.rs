@@ -3,7 +3,7 @@
 use std::fmt::{self, Display, Formatter};
 use urd_tools::report::Report;
 
-/// Rows of the histogram of response times, and its longest bar.
+/// The number of equal steps from the fastest to the slowest response in the printed histogram.
 const HISTOGRAM_ROWS: usize = 10;
 const BAR_WIDTH: u64 = 40;
 

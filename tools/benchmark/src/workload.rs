@@ -14,7 +14,7 @@ use crate::generate::{below, check_key_size, key, mixed, varint};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Workload {
-    /// The path of the call.
+    /// The gRPC path of the method to call.
     pub(crate) path: &'static str,
     /// The request: gRPC's 5-byte prefix, then the message.
     message: Vec<u8>,
@@ -24,7 +24,7 @@ pub(crate) struct Workload {
 /// How the keys of the requests are chosen.
 #[derive(Clone, Debug)]
 struct Keys {
-    /// Offset of the varint in the message.
+    /// Offset of the key in the encoded request. The key begins with its number as a varint.
     begin: usize,
     space: u64,
     order: Order,
@@ -33,7 +33,7 @@ struct Keys {
 impl Keys {
     fn new(key_size: u32, space: u64, order: Order) -> Result<Keys, String> {
         check_key_size(key_size, space)?;
-        // The key is the first field: tag, length, key.
+        // The key is the first protobuf field, so it follows gRPC's prefix, a 1-byte tag and the key's length.
         let begin = MESSAGE_HEAD_BYTES + 1 + prost::length_delimiter_len(key_size as usize);
         Ok(Keys { begin, space, order })
     }
@@ -89,7 +89,7 @@ impl Workload {
     }
 }
 
-/// The request of `range`.
+/// Builds the request from the flags of `benchmark range`.
 pub(crate) fn range_request(args: &RangeArgs) -> RangeRequest {
     RangeRequest {
         key: args.key.clone().map_or_else(|| key(0, args.key_size), Bytes::from),

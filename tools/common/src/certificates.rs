@@ -21,7 +21,7 @@ use crate::tls::TlsFlags;
 
 const HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 const CLIENT: &str = "client";
-/// With authentication enabled, a client with this certificate is the user `root`.
+/// The common name in the client certificate. With authentication enabled, it makes the client the user `root`.
 const CLIENT_NAME: &str = "root";
 const CLIENT_CA: &str = "ca";
 const PEER_CA: &str = "peer-ca";
@@ -38,7 +38,7 @@ impl Certificates {
         Certificates { directory: directory.to_owned() }
     }
 
-    /// Creates certificates and keys for members with these names.
+    /// Creates the CAs, a client certificate, and certificates for each named member, all with their keys.
     pub fn create<'a>(
         directory: &Path,
         members: impl Iterator<Item = &'a str>,
@@ -97,7 +97,7 @@ impl Certificates {
         ]
     }
 
-    /// Files for clients, by the names of their flags.
+    /// The paths that a client passes to `--cacert`, `--cert` and `--key`, each with the flag's name.
     pub fn client_files(&self) -> [(&'static str, PathBuf); 3] {
         [
             ("cacert", self.certificate(CLIENT_CA)),

@@ -13,9 +13,8 @@ use urd_base::manual::ManualCommand;
 pub use urd_base::values::duration;
 use urd_base::values::unsigned;
 
-/// Parses the command line. Exits with an error if it is invalid, or with the help if it asks for that.
-///
-/// A program with commands also gets those of [`ManualCommand`]. They are served here.
+/// Parses the command line. Exits after printing an error or the help. A program with subcommands also gets those of
+/// [`ManualCommand`], which this function runs before it exits.
 pub fn parse<C: Parser>() -> C {
     try_parse(std::env::args_os().collect(), |command| command).unwrap_or_else(|error| error.exit())
 }
@@ -40,7 +39,7 @@ pub fn try_parse<C: Parser>(
     parsed.map_err(with_the_right_form)
 }
 
-/// A duration, or a number of seconds.
+/// Parses a duration with a unit, or a plain number of seconds.
 pub fn seconds(text: &str) -> Result<Duration, String> {
     match text.parse() {
         Ok(seconds) => Ok(Duration::from_secs(seconds)),
@@ -48,7 +47,7 @@ pub fn seconds(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Adds the correct form of a number to clap's error.
+/// If clap's error is about a malformed integer, adds a suggestion of how to write the number.
 fn with_the_right_form(mut error: clap::Error) -> clap::Error {
     let is_no_number = error.source().is_some_and(|source| source.is::<ParseIntError>());
     if error.kind() == ErrorKind::ValueValidation

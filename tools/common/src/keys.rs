@@ -11,7 +11,7 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
             return end.into();
         }
     }
-    // No key is greater than the prefix.
+    // The prefix is empty or all 0xff, so the range has no upper bound, which etcd writes as a zero byte.
     Bytes::from_static(&[0])
 }
 

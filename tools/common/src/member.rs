@@ -14,7 +14,7 @@ use crate::server;
 const HEALTH_INTERVAL: Duration = Duration::from_millis(20);
 const LOG_LINES_SHOWN: usize = 15;
 
-/// A member, running or not.
+/// A cluster member that is run as a child process. It keeps its ports and files while it is stopped.
 #[derive(Debug)]
 pub struct Member {
     pub name: String,
@@ -55,7 +55,7 @@ impl Member {
         }
     }
 
-    /// Makes `members` the first members of one cluster.
+    /// Sets `--initial-cluster` of all `members`, so that they start as one new cluster.
     pub fn join(members: &mut [Member]) {
         let all: Vec<String> = members.iter().map(Member::initial_part).collect();
         for member in members {

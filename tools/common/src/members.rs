@@ -31,7 +31,7 @@ pub async fn statuses(
     responses
 }
 
-/// Requests the removal of the member with this id from another member.
+/// Sends MemberRemove to an endpoint, to remove a member by its id.
 pub async fn remove(
     endpoint: &Endpoint,
     id: u64,

@@ -14,7 +14,7 @@ static OFFSET: AtomicU16 = AtomicU16::new(0);
 
 /// A port of 127.0.0.1 without a listener. Each call in a process returns another one.
 pub fn free() -> u16 {
-    // Two processes at the same time begin at different ports.
+    // Start at a port that depends on the process id, so that concurrent processes try different ports.
     let start = (std::process::id() % u32::from(COUNT)) as u16;
     for _ in 0..COUNT {
         let offset = OFFSET.fetch_add(1, Ordering::Relaxed);

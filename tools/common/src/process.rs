@@ -23,7 +23,7 @@ fn running() -> MutexGuard<'static, BTreeSet<i32>> {
     RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A child process. It is killed when this is dropped, and when a signal interrupts this program.
+/// A child process. It is killed when the `Child` is dropped, and when a signal interrupts the parent.
 #[derive(Debug)]
 pub struct Child {
     /// This process's end of the child's standard input, if that is a pipe.
@@ -40,7 +40,7 @@ impl Child {
     /// Starts `command`. An error names the program.
     pub fn spawn(command: &mut Command) -> io::Result<Child> {
         INTERRUPTS.call_once(kill_all_when_interrupted);
-        // Locked until the child is in the set, so that an interruption finds it.
+        // Hold the lock until the child is registered, so that the thread that kills all children on a signal cannot miss it.
         let mut running = running();
         let mut child = command.spawn().map_err(|error| {
             io::Error::new(error.kind(), format!("{}: {error}", command.get_program().display()))
@@ -88,7 +88,7 @@ impl Child {
 
 impl Drop for Child {
     fn drop(&mut self) {
-        // `kill` and `wait` fail only if the process has ended.
+        // Errors are ignored: `kill` and `wait` fail only if the process has already ended.
         self.child.kill().ok();
         self.child.wait().ok();
         running().remove(&self.pid.as_raw_nonzero().get());
@@ -99,7 +99,7 @@ fn kill_all_when_interrupted() {
     let Ok(mut signals) = Signals::new([SIGINT, SIGTERM, SIGHUP]) else { return };
     thread::spawn(move || {
         if let Some(signal) = signals.forever().next() {
-            // Locked until the exit, so that no further child starts.
+            // Hold the lock on the set of children until this process exits, so that no further child starts.
             let running = running();
             for pid in running.iter().copied().filter_map(Pid::from_raw) {
                 kill_process(pid, Signal::KILL).ok();
@@ -129,10 +129,10 @@ impl Stat {
     }
 
     fn parse(stat: &str) -> Option<Stat> {
-        // The second field is the program's name in parentheses, which may contain spaces and parentheses.
+        // Split after the last `)`: the second field is the program's name, which may contain spaces and parentheses.
         let (_, rest) = stat.rsplit_once(") ")?;
         let fields: Vec<&str> = rest.split(' ').collect();
-        // Numbered from 1, as in `man proc_pid_stat`.
+        // Fields are numbered from 1, as in `man proc_pid_stat`. `fields` begins with the third.
         let field = |number: usize| fields.get(number - 3);
         Some(Stat {
             state: field(3)?.chars().next()?,

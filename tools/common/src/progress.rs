@@ -24,7 +24,7 @@ impl Progress {
                 let (done, requests) = state();
                 let per_second = (requests - before) as f64 / INTERVAL.as_secs_f64();
                 before = requests;
-                // A lost terminal does not end the run.
+                // Write errors are ignored, so that a closed terminal does not end the run.
                 stderr().write_all(line(done, requests, per_second).as_bytes()).ok();
             }
             stderr().write_all(b"\r\x1b[K").ok();

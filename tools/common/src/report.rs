@@ -23,7 +23,7 @@ pub fn latency_histogram() -> Histogram<u64> {
 /// The result of a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Report {
-    /// The subcommand's name.
+    /// The subcommand of `benchmark` that was run, such as `put`.
     pub workload: String,
     pub endpoints: Vec<String>,
     pub conns: usize,
@@ -58,7 +58,7 @@ pub struct Report {
     /// Requests by kind, and other measured steps (events, preparation).
     #[serde(default)]
     pub kinds: Vec<Kind>,
-    /// Counts without a latency.
+    /// Further counts of a workload by name, such as conflicts or received events.
     #[serde(default)]
     pub counters: BTreeMap<String, u64>,
 }
@@ -74,7 +74,7 @@ pub struct Failover {
     pub longest_without_answer_ns: u64,
 }
 
-/// One kind of request.
+/// The results of one kind of request, such as the updates of a mixed workload.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Kind {
     pub name: String,

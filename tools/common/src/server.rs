@@ -13,11 +13,11 @@ use crate::tls::{ClientTls, HTTP_1};
 /// Maximum number of bytes that [`log_end`] reads from the end of a log.
 const LOG_BYTES_READ: u64 = 64 << 10;
 
-/// The path of a binary that was built with this one. It is in the same directory, or one above for test binaries.
+/// The path of another binary of the same build: in the running binary's directory, or its parent for a test binary.
 pub fn built(program: &str) -> io::Result<PathBuf> {
     let own = env::current_exe()?;
     let directory = own.parent().unwrap_or(Path::new("/"));
-    // Cargo puts test programs into `deps`.
+    // Cargo puts test binaries into `deps`, so a test looks in the parent directory.
     let directory =
         if directory.ends_with("deps") { directory.join("..") } else { directory.into() };
     let path = directory.join(program);
@@ -28,8 +28,8 @@ pub fn built(program: &str) -> io::Result<PathBuf> {
     Err(io::Error::new(ErrorKind::NotFound, text))
 }
 
-/// The command that starts `program`, through another command if `through` is not empty, such as `ip netns exec NAME`.
-/// `ETCD_*` variables of this process are not for the server.
+/// The command that starts `program`, through another command if `through` is not empty, such as `ip netns exec NAME`. The server
+/// does not inherit the `ETCD_*` variables of this process.
 pub fn command(program: &Path, through: &[String]) -> Command {
     let mut words = through.iter().map(OsStr::new).chain([program.as_os_str()]);
     let mut command = Command::new(words.next().unwrap_or_default());

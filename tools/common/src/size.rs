@@ -1,6 +1,6 @@
 //! Sizes as etcd's tools print them.
 
-/// A size in powers of 1000. Below ten it has one decimal digit.
+/// Formats a size in powers of 1000, with one decimal digit below ten: `2.5 kB`, `25 MB`.
 #[must_use]
 pub fn show_size(bytes: u64) -> String {
     const NAMES: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];

@@ -77,7 +77,7 @@ impl Target {
         match &self.server {
             ServerAddress::Tcp(authority) => host(authority).to_owned(),
             ServerAddress::Unix(path) => {
-                // The file's name may look like an address with a port.
+                // Strip the port from a socket file that is named like `localhost:2379`.
                 host(&path.file_name().unwrap_or_default().to_string_lossy()).to_owned()
             }
         }

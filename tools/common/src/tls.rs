@@ -17,11 +17,11 @@ use crate::target::{Security, Target};
 /// Values of the flags for TLS.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFlags {
-    /// `--cacert`
+    /// `--cacert`: the CA certificates that verify servers. `None` uses those of the system.
     pub ca_file: Option<PathBuf>,
-    /// `--cert`
+    /// `--cert`: the client's certificate.
     pub cert_file: Option<PathBuf>,
-    /// `--key`
+    /// `--key`: the private key of the client's certificate.
     pub key_file: Option<PathBuf>,
     /// `--insecure-skip-tls-verify`: accept any certificate.
     pub skip_verification: bool,
@@ -73,7 +73,7 @@ impl TlsFlags {
             ..Settings::default()
         };
         let identity = Identity::load(&settings)?;
-        // No server would be accepted, and the handshake's error would not name the file.
+        // Fail early for a CA file without certificates: every handshake would fail, with an error that does not name the file.
         let empty = identity.warnings().into_iter().find(|it| matches!(it.flaw, Flaw::Empty(_)));
         if let Some(warning) = empty.filter(|_| !self.skip_verification) {
             return Err(Error::from(warning).into());
@@ -134,7 +134,7 @@ fn within_sentence(error: &str) -> String {
     let text = error.split(" (os error").next().unwrap_or_default();
     let mut letters = text.chars();
     match (letters.next(), letters.next()) {
-        // An abbreviation keeps its first letter.
+        // Lower the first letter, unless the text begins with an abbreviation such as `TLS`.
         (Some(first), Some(second)) if !second.is_uppercase() => {
             let rest = text.get(first.len_utf8()..).unwrap_or_default();
             format!("{}{rest}", first.to_lowercase())
@@ -146,7 +146,7 @@ fn within_sentence(error: &str) -> String {
 /// The text of a TLS error, with advice on how to fix it. `None` for other errors.
 pub(crate) fn explain(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     let Some(failure) = Failure::of(error) else {
-        // h2 keeps only the text of an error.
+        // The h2 crate keeps only the text of an error, so look for a TLS alert in the text.
         return refused(&error.to_string());
     };
     Some(match &failure.0 {

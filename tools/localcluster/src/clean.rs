@@ -13,7 +13,7 @@ pub(crate) fn run(dir: &Path, out: &mut impl Write) -> Result<(), Failure> {
     if let Some(member) = members.iter().find(|member| member.state() != State::Stopped) {
         return Err(Failure::Refused(format!("{} runs; stop it first", member.name)));
     }
-    // Only the cluster's files: the directory may have others.
+    // Remove only the cluster's own files: the directory may contain files of the user.
     for nth in 0..members.len() {
         let data = cluster.data_dir(nth);
         unless_missing(fs::remove_dir_all(&data)).map_err(Failure::at(&data))?;

@@ -38,7 +38,7 @@ pub(crate) struct Member {
     pub(crate) process: Option<Process>,
 }
 
-/// A cluster. No other command can open it until this is dropped.
+/// A local cluster with the lock on its directory. Other commands wait until the `Cluster` is dropped.
 pub(crate) struct Cluster {
     pub(crate) dir: PathBuf,
     pub(crate) settings: Settings,
@@ -72,7 +72,7 @@ impl Cluster {
             return Err(none());
         }
         let lock = lock(dir)?;
-        // Another command may have removed it before this one got the lock.
+        // `cluster.json` can still be missing: another command may have removed it while this command waited for the lock.
         let settings = read(dir)?.ok_or_else(none)?;
         Ok(Cluster { dir: absolute(dir)?, settings, _lock: lock })
     }

@@ -36,7 +36,7 @@ impl Display for Failure {
 }
 
 impl From<io::Error> for Failure {
-    /// Only for errors of standard output. Other I/O errors need a context, such as a path.
+    /// Converts an error of writing to standard output. Other I/O errors use [`Failure::at`], which adds the path.
     fn from(error: io::Error) -> Failure {
         Failure::Failed(format!("cannot write the result: {error}"))
     }

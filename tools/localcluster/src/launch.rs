@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 use urd_tools::{members, server};
 
-/// Lines of a failed member's log in an error.
+/// How many of the last lines of a member's log are shown when it fails to start.
 const LOG_LINES_SHOWN: usize = 15;
 /// How long ports may stay in use after the end of a member.
 const PORTS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,7 +53,7 @@ impl Cluster {
         command
             .args(self.arguments(nth))
             .current_dir(&self.dir)
-            // Ctrl-C in the terminal must not reach the members.
+            // A process group of its own keeps Ctrl-C in the terminal from reaching the member.
             .process_group(0);
         let child = command.spawn().map_err(Failure::at(&program))?;
         let process = Process::of_child(child.id(), &program);
@@ -119,7 +119,7 @@ impl Cluster {
             }
         }
         let leads = members::leader(answers.iter().map(|answer| answer.as_ref()?.as_ref().ok()));
-        // The leader that the members report may have ended.
+        // The cluster is ready only if a running member says that it leads: the leader that followers report may have ended.
         Ok(places.first().filter(|_| leads.is_none()).map(|&nth| (nth, "nobody leads".into())))
     }
 }

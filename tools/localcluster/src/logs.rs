@@ -22,7 +22,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(dir: &Path, args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let log = {
-        // Unlocked before reading, so that other commands can run.
+        // The cluster's lock is released before the log is read, so that other commands can run.
         let cluster = Cluster::open(dir)?;
         cluster.log(cluster.find(&args.name)?)
     };

@@ -72,7 +72,7 @@ fn main() -> ExitCode {
     match run(&cli, &mut io::stdout().lock()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            // If this fails, the exit code still reports the error.
+            // A failed write to stderr is ignored: the exit code still reports the failure.
             writeln!(io::stderr(), "localcluster: {failure}").ok();
             failure.exit_code()
         }

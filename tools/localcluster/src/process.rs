@@ -15,7 +15,7 @@ use urd_tools::process::Stat;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The identity of a process.
+/// Identifies a process by its id, start time and program, because the kernel reuses process ids.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Process {
     pub(crate) pid: i32,
@@ -31,10 +31,9 @@ pub(crate) enum State {
     Stopped,
 }
 
-/// An action on a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// SIGTERM.
+    /// Asks the process to exit, with SIGTERM.
     Terminate,
     Kill,
     Pause,
@@ -54,7 +53,7 @@ impl Process {
             return State::Stopped;
         };
         match stat.state {
-            // Ended, but its parent has not read the exit status yet.
+            // A zombie counts as stopped: it has ended, and only its exit status is not read yet.
             'Z' | 'X' => State::Stopped,
             _ if !self.runs_its_program() => State::Stopped,
             'T' | 't' => State::Paused,
@@ -110,7 +109,7 @@ impl Process {
                 let text = file.to_string_lossy();
                 Path::new(text.strip_suffix(" (deleted)").unwrap_or(&text)) == self.program
             }
-            // The link of another user's process is unreadable, so its id and start time must suffice.
+            // `/proc/PID/exe` of another user's process is unreadable, so its id and start time must suffice to identify it.
             Err(error) => error.kind() == std::io::ErrorKind::PermissionDenied,
         }
     }

@@ -113,7 +113,7 @@ fn print_table(rows: &[Row], out: &mut impl Write) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A size with a unit.
+/// Formats `bytes` with a binary unit, such as `1.5 MiB`.
 fn size(bytes: i64) -> String {
     const UNITS: [&str; 4] = ["B", "KiB", "MiB", "GiB"];
     let (mut number, mut unit) = (bytes as f64, 0);

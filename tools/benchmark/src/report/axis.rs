@@ -101,9 +101,9 @@ fn round_step(highest: f64) -> f64 {
 /// The horizontal axis.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Across {
-    /// The time since the start, up to this number of seconds.
+    /// A time axis from the start of the run to the given number of seconds.
     Seconds(f64),
-    /// Percentiles, up to this number of nines.
+    /// A percentile axis up to the given number of nines: 3 ends at 99.9 %.
     Nines(usize),
 }
 

@@ -12,7 +12,7 @@ use urd_tools::report::{Report, latency_histogram};
 pub(super) const BEGIN: &str = "<script type=\"application/json\" id=\"runs\">";
 pub(super) const END: &str = "</script>";
 
-/// Points of a [`Curve`] for each 9 of a percentile.
+/// Points of a latency [`Curve`] from one percentile to that with one more nine, such as from 99 to 99.9.
 pub(super) const POINTS_PER_NINE: usize = 40;
 /// The last percentile of a curve is 99.999.
 const NINES_MAX: usize = 5;
@@ -28,7 +28,7 @@ pub(super) type Curve = Vec<u64>;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Run {
-    /// The name of the page's file, without its ending.
+    /// The run's name: the file name of its HTML report, without the extension.
     pub(super) name: String,
     pub(super) setup: Setup,
     /// The report, without its histograms and `over_time`.
@@ -75,7 +75,7 @@ impl Run {
         runs.into_iter().next().ok_or_else(|| "it has no run".into())
     }
 
-    /// CPU time of all servers for a request. `None` if one of them has no figures.
+    /// CPU time of all servers per successful request, in microseconds. `None` if a server has no figures.
     pub(super) fn server_cpu_us(&self) -> Option<f64> {
         if self.report.requests == 0 || self.members.is_empty() {
             return None;
@@ -105,7 +105,7 @@ fn curve(histogram: &Histogram<u64>) -> Curve {
     if histogram.is_empty() {
         return Curve::new();
     }
-    // A sample of 10^n requests resolves at most n nines.
+    // End the curve at the highest percentile that the sample resolves: n nines for 10^n requests, such as 99.9 for 1000.
     let nines = (histogram.len() as f64).log10().ceil().clamp(1.0, NINES_MAX as f64) as usize;
     let quantile = |nth: usize| 1.0 - 10_f64.powf(-(nth as f64) / POINTS_PER_NINE as f64);
     let points = 0..=nines * POINTS_PER_NINE;

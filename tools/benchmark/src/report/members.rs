@@ -14,14 +14,14 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUTS: Timeouts =
     Timeouts { connect: Duration::from_secs(1), response: Duration::from_secs(2) };
 
-/// A server during a run.
+/// CPU and memory use of one server during a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Member {
     pub(crate) endpoint: String,
     /// Program and version, if they are known.
     pub(crate) program: String,
-    /// Why there are no figures.
+    /// The first error of reading the server's `/metrics`, if no read succeeded.
     pub(crate) error: Option<String>,
     /// CPU time during the run.
     pub(crate) cpu_seconds: Option<f64>,
@@ -35,7 +35,7 @@ pub(crate) struct Member {
 #[derive(Debug, Default)]
 struct Samples {
     program: String,
-    /// The first error.
+    /// The first error of reading the server's `/metrics`.
     error: Option<String>,
     /// The samples with their times, oldest first. `None` where sampling failed.
     samples: Vec<(Instant, Option<Sample>)>,
@@ -47,7 +47,7 @@ struct Sample {
     memory_bytes: f64,
 }
 
-/// The threads that sample the servers' metrics. They end when this is stopped or dropped.
+/// The threads that sample the servers' metrics. They end when the `Watch` is finished or dropped.
 pub(crate) struct Watch {
     stop: Vec<mpsc::Sender<()>>,
     threads: Vec<(String, JoinHandle<Samples>)>,
@@ -76,12 +76,12 @@ impl Watch {
             watch.threads.push((endpoint.authority.clone(), thread::spawn(sample)));
         }
         drop(ready);
-        // Ends when all threads have dropped their sender.
+        // Wait for the first sample of every server: each sampling thread drops its sender after that sample.
         all_ready.iter().for_each(|()| {});
         Ok(watch)
     }
 
-    /// The servers from `begin` on, in the intervals of `timeline`.
+    /// Stops sampling. Returns each server's CPU and memory use in the intervals of `timeline`, which starts at `begin`.
     pub(crate) fn finish(self, begin: Instant, timeline: &Timeline) -> Vec<Member> {
         drop(self.stop);
         let member = |(endpoint, thread): (String, JoinHandle<Samples>)| {
@@ -125,7 +125,7 @@ impl Samples {
         let at = |seconds| self.at(begin + Duration::from_secs_f64(seconds));
         let cpu_between = |begin: f64, end: f64| {
             let used = at(end)?.cpu_seconds - at(begin)?.cpu_seconds;
-            // A server that was started again counts from 0.
+            // Report no CPU time if the difference is negative: the server was restarted, and its counter began at 0 again.
             (used >= 0.0).then_some(used)
         };
         let cpu = timeline.spans().map(|(begin, end)| {
@@ -144,7 +144,7 @@ impl Samples {
         }
     }
 
-    /// The figures at a time, on a straight line between the samples before and after it.
+    /// The server's CPU time and memory at time `at`, interpolated linearly between the samples around it.
     fn at(&self, at: Instant) -> Option<Sample> {
         let next = self.samples.partition_point(|(time, _)| *time < at);
         let (end, after) = *self.samples.get(next).or(self.samples.last())?;

@@ -69,7 +69,7 @@ fn cannot_write(file: &Path, error: &std::io::Error) -> String {
     format!("--report: cannot write {}: {error}", file.display())
 }
 
-/// Opens the file for writing. Leaves its content, and no new file.
+/// Checks that `file` can be written, without changing its content or leaving a new file behind.
 fn check_writable(file: &Path) -> std::io::Result<()> {
     let exists = fs::symlink_metadata(file).is_ok();
     File::options().write(true).create(true).truncate(false).open(file)?;

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
 
-/// The page. The first run is the new one.
+/// Renders the HTML report. `runs` has the new run first, then that of `--report-compare`, if any.
 pub(super) fn page(runs: &[&Run]) -> Result<String, String> {
     let plots = [
         throughput(runs),
@@ -87,7 +87,7 @@ fn counted(number: u64, what: &str) -> String {
     format!("{} {what}{}", grouped(number as f64), if number == 1 { "" } else { "s" })
 }
 
-/// The series of run `of` over time. `values` has one value for each interval.
+/// Builds a line of a plot over time, from one value for each interval of a run.
 fn timed(
     run: usize,
     of: &Run,
@@ -148,7 +148,7 @@ fn throughput(runs: &[&Run]) -> String {
     .html()
 }
 
-/// Latencies over time, with the same axis for each run.
+/// Renders a plot of latencies over time for each run, all with the same axis.
 fn latencies(runs: &[&Run]) -> String {
     let end = end(runs);
     let latencies = |(nth, run): (usize, &&Run)| {
@@ -177,7 +177,7 @@ fn latencies(runs: &[&Run]) -> String {
     row(plots.collect())
 }
 
-/// Plots beside each other, if there is space.
+/// Wraps the HTML of `plots` in a row, which shows them side by side if the window is wide enough.
 fn row(plots: Vec<String>) -> String {
     match plots.len() {
         0 => String::new(),
@@ -293,7 +293,7 @@ fn times(ratio: f64) -> String {
     }
 }
 
-/// CPU and memory of the servers.
+/// Renders the plots of the servers' CPU and memory use.
 fn servers(runs: &[&Run]) -> String {
     let end = end(runs);
     let (mut cpu, mut memory) = (Vec::new(), Vec::new());
@@ -366,7 +366,7 @@ fn kinds(runs: &[&Run]) -> String {
     format!("<h2>Latency of each kind</h2>\n<div class=\"kinds\">{plots}</div>\n")
 }
 
-/// The errors of each run by text.
+/// Renders the table of each run's error texts with their counts.
 fn errors(runs: &[&Run]) -> String {
     let mut html = String::new();
     for (nth, run) in runs.iter().enumerate() {
@@ -391,7 +391,7 @@ fn errors(runs: &[&Run]) -> String {
     }
 }
 
-/// How the runs were made.
+/// Renders the section with each run's command line, servers and machine.
 fn setup(runs: &[&Run]) -> String {
     let mut html = String::new();
     for (nth, run) in runs.iter().enumerate() {

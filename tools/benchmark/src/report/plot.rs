@@ -6,13 +6,13 @@
 use super::axis::{Across, Axis};
 use serde_json::json;
 
-/// Size of the drawing in its own units.
+/// Width of a plot's SVG `viewBox`. The browser stretches the drawing to the page.
 const WIDTH: f64 = 1000.0;
 const HEIGHT: f64 = 1000.0;
 /// A line with more points than this is drawn thin.
 const MANY: usize = 600;
 
-/// Values of a run.
+/// One line of a plot, with values of one run.
 pub(super) struct Series {
     /// The run's number, which determines the colour.
     pub(super) run: usize,
@@ -30,7 +30,7 @@ impl Series {
         self.points.iter().filter_map(|(_, value)| *value)
     }
 
-    /// The line, with a gap where values are missing.
+    /// The SVG path data of the series, with a gap where values are missing.
     fn line(&self, axis: &Axis) -> String {
         let mut path = String::new();
         let mut is_first = true;
@@ -39,7 +39,7 @@ impl Series {
                 is_first = true;
                 continue;
             };
-            // A line of length 0 is a dot.
+            // Begin each segment with `h0`, a line of length 0, so that a lone point shows as a dot.
             let (command, end) = if is_first { ("M", "h0") } else { ("L", "") };
             let (x, y) = (across * WIDTH, (1.0 - axis.place(value)) * HEIGHT);
             path += &format!("{command}{x:.1} {y:.0}{end}");
@@ -141,7 +141,7 @@ impl Plot {
     }
 }
 
-/// Text in HTML, also in the value of an attribute.
+/// Escapes `text` for use in HTML content or in a double-quoted attribute.
 pub(super) fn escaped(text: &str) -> String {
     let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     text.replace('"', "&quot;")

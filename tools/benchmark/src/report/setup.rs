@@ -15,7 +15,7 @@ pub(crate) struct Setup {
     pub(crate) version: String,
     /// The machine of the load generator.
     pub(crate) machine: String,
-    /// The start, in UTC.
+    /// The start time of the run in UTC, formatted for the report.
     pub(crate) started: String,
 }
 
@@ -32,7 +32,7 @@ impl Setup {
     }
 }
 
-/// The words as a shell needs them, without passwords and without the directory of the program.
+/// Joins the command line, quoted for a shell, without passwords and without the directory of the program.
 fn command(words: impl Iterator<Item = String>) -> String {
     let (mut line, mut before) = (Vec::new(), String::new());
     for (nth, word) in words.enumerate() {

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use urd_tools::report::Second;
 
-/// Maximum number of intervals.
+/// Maximum number of intervals in a timeline. A longer run gets longer intervals.
 const INTERVALS_MAX: usize = 3600;
 /// A last interval shorter than this joins the one before it: the rate of so few requests means nothing.
 const SECONDS_MIN: f64 = 0.25;
@@ -17,7 +17,7 @@ pub(crate) struct Latencies {
     spreads: Vec<Spread>,
 }
 
-/// How often each latency was measured, by nanoseconds rounded to 1 %.
+/// A histogram: the count of each latency, in nanoseconds rounded to 1 %.
 #[derive(Clone, Debug, Default)]
 struct Spread(BTreeMap<u64, u64>);
 
@@ -87,7 +87,7 @@ impl Latencies {
     }
 }
 
-/// The requests of each interval.
+/// Throughput, errors and latencies in each interval of a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Timeline {
@@ -98,7 +98,7 @@ pub(crate) struct Timeline {
     /// Successful requests a second.
     pub(crate) rate: Vec<f64>,
     pub(crate) errors: Vec<u64>,
-    /// Latencies in nanoseconds. `None` without a successful request.
+    /// The median latency of each interval, in nanoseconds. `None` without a successful request.
     pub(crate) p50: Vec<Option<u64>>,
     pub(crate) p99: Vec<Option<u64>>,
     pub(crate) slowest: Vec<Option<u64>>,

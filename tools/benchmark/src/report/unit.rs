@@ -47,14 +47,14 @@ impl Unit {
             Unit::Nanoseconds => TIMES,
             Unit::Bytes => SIZES,
         };
-        // 999.9 would be shown as 1000.
+        // Switch to the larger unit slightly early, so that 999.9 ms is shown as 1.00 s and not as 1,000 ms.
         let fits = |&&(size, _): &&(f64, &str)| value >= size * 0.9995;
         let &(size, name) = units.iter().rev().find(fits).unwrap_or(&units[0]);
         format!("{} {name}", number(value / size))
     }
 }
 
-/// A number with at least three digits.
+/// Formats `value` with at least three digits: 1.23, 12.3 or 1,234.
 fn digits(value: f64) -> String {
     match value {
         0.0 => "0".into(),
@@ -64,7 +64,7 @@ fn digits(value: f64) -> String {
     }
 }
 
-/// A whole number with a comma after each thousand.
+/// Formats `value` as a whole number with commas as thousands separators.
 pub(super) fn grouped(value: f64) -> String {
     let digits = format!("{value:.0}");
     let mut text = String::new();
@@ -77,7 +77,7 @@ pub(super) fn grouped(value: f64) -> String {
     text
 }
 
-/// A time in a run of `end` seconds: seconds, minutes and seconds, or hours and minutes.
+/// Formats `time` for the axis of a run of `end` seconds: as seconds, minutes and seconds, or hours and minutes.
 pub(super) fn clock(time: f64, end: f64) -> String {
     let whole = time as u64;
     match end {
@@ -87,7 +87,7 @@ pub(super) fn clock(time: f64, end: f64) -> String {
     }
 }
 
-/// The duration of a run.
+/// Formats the duration of a run, such as `2.5 s` or `1 h 5 min`.
 pub(super) fn seconds(seconds: f64) -> String {
     let whole = seconds.round() as u64;
     let parts = [(whole / 3600, "h"), (whole / 60 % 60, "min"), (whole % 60, "s")];

@@ -36,9 +36,9 @@ const LIST: &str = "list";
 /// Prefix of the keys that are listed.
 const PREFIX: &str = "fairness/";
 const PUT_KEY: &str = "fairness-put";
-/// Puts in one transaction of the preparation.
+/// Puts per transaction when the keys to list are written before the run.
 const FILL_OPS: u64 = 64;
-/// Clients of the preparation.
+/// Concurrent clients that write the keys to list before the run.
 const FILL_CLIENTS: u64 = 16;
 /// Interval at which the listing clients check whether to begin or stop.
 const STOP_INTERVAL: Duration = Duration::from_millis(20);
@@ -82,7 +82,7 @@ pub(crate) struct Fairness {
     value: Bytes,
 }
 
-/// The thread of the lists.
+/// The thread whose clients list all keys in a loop, with the flags that start and stop them.
 struct Listers {
     begins: Arc<AtomicBool>,
     stops: Arc<AtomicBool>,
@@ -193,12 +193,12 @@ impl Fairness {
         }
     }
 
-    /// Whether a request belongs to the first half.
+    /// Whether a put is due in the first half of the run, in which no client lists.
     fn is_alone(&self, request: &Arrival) -> bool {
         u128::from(request.due_ns) < self.args.half.as_nanos()
     }
 
-    /// Counts the server's memory until the task is cancelled.
+    /// Records the server's peak resident memory in each half of the run, until the task is cancelled.
     async fn watch_memory(self: Arc<Self>, site: Rc<Site>, listers: Arc<AtomicBool>) {
         let Some(pid) = self.args.server_pid else { return };
         let process = i32::try_from(pid).ok().and_then(Pid::from_raw);
@@ -220,7 +220,7 @@ impl Fairness {
 }
 
 impl Listers {
-    /// Ends the lists, and records them.
+    /// Stops the listing clients, and records their latencies and errors.
     async fn finish(self, site: &Site) -> Result<(), String> {
         self.stops.store(true, Ordering::SeqCst);
         self.begins.store(true, Ordering::SeqCst);
@@ -250,7 +250,7 @@ impl Scenario for Fairness {
     fn run(self: Arc<Self>, site: Rc<Site>) -> Running {
         Box::pin(async move {
             if site.thread > 0 {
-                // Puts need one thread only.
+                // Thread 0 sends all puts. Any other thread only passes the start barrier.
                 return site.begin();
             }
             self.fill(&site).await?;
@@ -269,7 +269,7 @@ impl Scenario for Fairness {
                 let (this, there) = (self.clone(), site.clone());
                 puts.push(runtime::spawn_local(async move { this.put(&there, request).await }));
             }
-            // A put that waits for the lists counts with its whole time, but does not make the run longer.
+            // Stop the lists before awaiting the last puts, so that a put that the lists block cannot prolong the run.
             listers.finish(&site).await?;
             for put in puts {
                 put.await;

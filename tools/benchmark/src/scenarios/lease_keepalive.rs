@@ -34,7 +34,7 @@ pub(crate) struct LeaseKeepaliveArgs {
 }
 
 pub(crate) struct LeaseKeepalive {
-    /// Each client has this number of leases. The first `more` clients have one more.
+    /// The number of leases per client, rounded down. The first clients share the remainder.
     leases: u64,
     more: u64,
     ttl: i64,
@@ -76,7 +76,7 @@ impl LeaseKeepalive {
         let channel = client.channel.clone();
         let stream = RefCell::new(Rc::new(open(&channel)));
         let keeper = Keeper { leases, sent: Cell::new(0), channel, stream };
-        // A server may allow fewer streams on a connection than there are clients.
+        // Send a first keepalive with a timeout: it would wait forever if the server allows fewer streams than there are clients.
         within(self.timeout, "a stream for each client", keeper.ask(keeper.leases[0])).await?;
         Ok(keeper)
     }
@@ -105,7 +105,7 @@ impl Keeper {
         self.sent.update(|sent| sent + 1);
         let kept = self.ask(lease).await;
         if kept.is_err() {
-            // A new stream, as a delayed response must not count for the next request.
+            // Open a new stream after an error, so that a delayed response is not taken for that of the next keepalive.
             self.stream.replace(Rc::new(open(&self.channel)));
         }
         kept

@@ -38,7 +38,7 @@ pub(crate) trait Scenario: Send + Sync {
 
 /// A scenario without preparation: its clients only send requests.
 pub(crate) trait Requests: Send + Sync + 'static {
-    /// The kind of request `number`.
+    /// The name under which the report counts request `number`, such as `txn-put`.
     fn kind(&self, number: u64) -> &'static str;
 
     /// Sends request `number`. Returns the time of the response.

@@ -20,7 +20,7 @@ pub(crate) struct Range {
     stream: bool,
 }
 
-/// A range that was read whole.
+/// Totals of reading a whole range, in pages or as a stream.
 pub(super) struct Read {
     pub(super) keys: u64,
     /// Number of responses, or of chunks of a stream.
@@ -114,7 +114,7 @@ pub(super) async fn stream(
         let part = chunk.range_response.unwrap_or_default();
         read.keys += part.kvs.len() as u64;
         read.parts += 1;
-        // Only the last chunk has a header.
+        // Take the revision from the last chunk, the only one with a header.
         read.revision = part.header.map_or(read.revision, |header| header.revision);
         read.at = message.at;
         part.kvs.into_iter().for_each(&mut *take);

@@ -12,7 +12,7 @@ pub(crate) struct ServerMemoryArgs {
     server_pid: Option<u32>,
 }
 
-/// The server and its memory before the first watcher.
+/// The server's process id, and its anonymous memory in bytes before any watcher was created. `None` without `--server-pid`.
 pub(super) struct ServerMemory(Option<(Pid, u64)>);
 
 impl ServerMemory {
@@ -24,7 +24,7 @@ impl ServerMemory {
         Ok(ServerMemory(Some(before?)))
     }
 
-    /// Counts the memory for each of `watchers`, which all exist now.
+    /// Reports the growth of the server's memory divided by `watchers`. Call it once all watchers exist.
     pub(super) fn count(&self, site: &Site, watchers: u64) {
         if let Some((pid, before)) = self.0
             && site.thread == 0

@@ -20,7 +20,7 @@ use urd_tools::grpc::transport::TransportError;
 use urd_tools::grpc::unary::framed;
 use urd_tools::runtime::{self, Timer};
 
-/// The calls of all scenarios.
+/// The gRPC methods that scenarios call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Method {
     Range,
@@ -52,7 +52,7 @@ impl Method {
     }
 }
 
-/// The plan of one thread.
+/// The connections and settings with which one load thread starts.
 pub(crate) struct ThreadPlan {
     pub(crate) thread: usize,
     pub(crate) threads: usize,
@@ -85,7 +85,7 @@ pub(crate) struct Site {
 enum Begun {
     NotYet,
     Yes,
-    /// Another thread could not prepare.
+    /// The load will not start, because another thread failed to prepare.
     Never,
 }
 
@@ -100,7 +100,7 @@ pub(crate) struct Client {
 }
 
 impl Site {
-    /// Makes the connections.
+    /// Opens the thread's connections, and distributes its clients over them.
     pub(crate) async fn open(
         plan: ThreadPlan,
         arrivals: Arc<Arrivals>,
@@ -110,7 +110,7 @@ impl Site {
         let channels = connect_all(&lines, |dial| connect(dial, failover.clone())).await?;
         let channels: Vec<Rc<Channel>> = channels.into_iter().map(Rc::new).collect();
         let mut clients = Vec::new();
-        // One per round, so that consecutive clients use different connections.
+        // Create the clients round-robin, so that consecutive clients use different connections.
         for round in 0..lines.iter().map(|line| line.clients).max().unwrap_or(0) {
             for (nth_line, (line, channel)) in lines.iter().zip(&channels).enumerate() {
                 if round < line.clients {
@@ -135,7 +135,7 @@ impl Site {
         }))
     }
 
-    /// Runs the part of one thread. `None` if another thread could not start.
+    /// Runs this thread's part of a scenario and returns its results. `None` if another thread could not start.
     pub(crate) async fn run(
         &self,
         part: impl Future<Output = Result<(), String>>,
@@ -165,7 +165,7 @@ impl Site {
         if passed { Ok(()) } else { Err("another thread failed".into()) }
     }
 
-    /// Whether the clock has started.
+    /// Whether the preparation is over and the measured load has started.
     pub(crate) fn has_begun(&self) -> bool {
         self.begun.get() == Begun::Yes
     }
@@ -197,7 +197,7 @@ impl Site {
         Ok(channel)
     }
 
-    /// The server of a client.
+    /// The address and connection settings of the server that `client` uses.
     pub(crate) fn dial(&self, client: &Client) -> &Dial {
         &self.dials[client.nth % self.dials.len()]
     }
@@ -216,15 +216,15 @@ impl Site {
         self.failover.is_some()
     }
 
-    /// Handles an error after which the request may be repeated: counts it, leaves that member, and pauses. Returns any
-    /// other error.
+    /// With `--survive-failover`, tolerates a transient error: counts it, moves the channel to another member, and pauses before
+    /// the caller retries. Returns any other error.
     pub(crate) async fn survive(
         &self,
         channel: &Channel,
         error: CallError,
     ) -> Result<(), CallError> {
         let Some(failover) = &self.failover else { return Err(error) };
-        // The clock starts with the load.
+        // Count errors of the preparation at time 0: `now_ns` would start the run's clock too early.
         let now_ns = if self.has_begun() { self.arrivals.now_ns() } else { 0 };
         let hopeless = channel.is_dead() || failover.served.is_hopeless(now_ns);
         if hopeless || !error.means_try_elsewhere() {
@@ -238,7 +238,7 @@ impl Site {
         Ok(())
     }
 
-    /// One attempt at a call. With `--survive-failover`, leaves a member that is silent for too long.
+    /// One attempt at a call. With `--survive-failover`, disconnects from a member that is silent for too long.
     async fn answer(&self, channel: &Channel, method: Method, request: &impl Message) -> Answer {
         let answer = channel.call(method.path(), framed(request), Keep::Message);
         let Some(failover) = &self.failover else { return answer.await };
@@ -272,7 +272,7 @@ impl Site {
         (!self.stopped.get()).then_some(request)
     }
 
-    /// Ends the calls of [`next`](Self::next) that wait.
+    /// Ends the thread's load: [`next`](Self::next) returns `None` from now on.
     pub(crate) fn stop(&self) {
         self.stopped.set(true);
     }
@@ -351,8 +351,8 @@ impl Site {
     }
 }
 
-/// Waits until nothing was received for [`failover::SILENCE_MAX`], or for [`failover::REQUEST_MAX`] in all, as a large
-/// response takes longer. Returns which of these it was.
+/// Waits until the channel has received nothing for [`failover::SILENCE_MAX`], but at most [`failover::REQUEST_MAX`], which
+/// leaves time for a large response. Returns the timeout that expired.
 async fn until_silent(channel: &Channel) -> Duration {
     let begin = Instant::now();
     let mut received = None;

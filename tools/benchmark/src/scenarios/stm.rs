@@ -198,7 +198,7 @@ impl Requests for Stm {
     }
 }
 
-/// The reads of the failure branch.
+/// Extracts the mod revisions that a transaction's failure branch has read, for the next attempt.
 fn read_by(response: &TxnResponse) -> Result<ReadSet, String> {
     let revisions = response
         .responses

@@ -10,7 +10,7 @@ use clap::Args;
 use std::time::Instant;
 use urd_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, TxnResponse};
 
-/// As the end of a range: all keys from its start on.
+/// etcd's `range_end` for a range without an upper bound.
 const FROM_HERE_ON: &str = "\0";
 
 #[derive(Clone, Debug, Args)]

@@ -44,7 +44,7 @@ pub(crate) struct WatchGetArgs {
 
 impl WatchGetArgs {
     pub(crate) fn limits(&self) -> Limits {
-        // The run ends when the watchers have all events.
+        // The number of gets has no limit: the run ends when the watchers have all events.
         Limits { rate: self.rate, total: None, total_default: None }
     }
 }

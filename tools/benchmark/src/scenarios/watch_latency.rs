@@ -94,7 +94,7 @@ impl WatchLatency {
             let put = put(self.key.clone(), value_due(request.due_ns, &self.value));
             match self.writes.put(site, channel, 0, &put).await {
                 Ok(at) => site.answered(PUT, &request, at),
-                // It is unknown whether there will be events.
+                // Stop after a failed put: it may have been applied or not, so the number of events to expect is unknown.
                 Err(error) => return site.failed(PUT, error),
             }
             expected += events_per_put;

@@ -25,15 +25,15 @@ use urd_tools::grpc::channel::{Channel, Message, Stream};
 use urd_tools::grpc::unary::framed;
 use urd_tools::runtime::{self, Timer};
 
-/// Delay of an event from its write's response.
+/// The report's name for the delay from a write's response to the arrival of its event.
 pub(super) const EVENT: &str = "event";
-/// Creation of a watcher.
+/// The report's name for the time that creating a watcher takes.
 pub(super) const CREATE: &str = "watch-create";
-/// The shortest value that can contain a time.
+/// Minimum size of a put's value, which begins with the put's due time as a `u64`.
 pub(super) const VALUE_BYTES_MIN: usize = size_of::<u64>();
-/// Pause between checks for the end, once all is written.
+/// Pause between checks whether all writes have ended and their events have arrived.
 pub(super) const LOOK: Duration = Duration::from_millis(5);
-/// Time to wait for surplus events once all others have arrived.
+/// Time to wait for surplus events once all expected events have arrived.
 const SETTLE: Duration = Duration::from_millis(20);
 
 /// Flags of all workloads with watchers.
@@ -47,9 +47,9 @@ pub(crate) struct WatchingArgs {
 /// Which times of events are measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Measure {
-    /// The delay from the write's response.
+    /// The delay from a write's response to the arrival of its event.
     FromAcknowledgement,
-    /// The delay from the write's response, and from the put's due time, which is stored in the value ([`value_due`]).
+    /// An event's delay both from its put's response and from the put's due time, which is stored in the value ([`value_due`]).
     FromPutToo,
     /// The time from a watcher's creation to its last event.
     CatchingUp,
@@ -58,7 +58,7 @@ pub(super) enum Measure {
 /// The writes to watched keys, shared by all threads.
 pub(super) struct Writes {
     measure: Measure,
-    /// Acknowledged writes by target.
+    /// The number of acknowledged writes to each watched key or prefix.
     acknowledged: Vec<AtomicU64>,
     /// Threads that may still write.
     writing: AtomicUsize,
@@ -94,7 +94,7 @@ impl Writes {
         self.acknowledged[target].fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Makes a put to `target`. Returns the time of the response.
+    /// Sends a put, and counts it for the watchers of its key or prefix. Returns the time of the response.
     pub(super) async fn put(
         &self,
         site: &Site,
@@ -121,16 +121,15 @@ impl Writes {
     }
 }
 
-/// The times at which the last million revisions were acknowledged.
-///
-/// A slot has a time and the round in which the slot was used, in one number, so that readers always see both.
+/// A ring buffer of the times at which the last million revisions were acknowledged. Each slot packs the time and the ring's lap
+/// number into one atomic, so that readers always see both.
 struct Times(Vec<AtomicU64>);
 
 #[derive(Debug, PartialEq, Eq)]
 enum Acknowledged {
     NotYet,
     AtNs(u64),
-    /// The event is so old that a later revision has reused its slot.
+    /// The time of the write's response is lost: a later revision has reused its slot in the ring buffer.
     Forgotten,
 }
 
@@ -143,7 +142,7 @@ impl Times {
         Times((0..Self::SLOTS).map(|_| AtomicU64::new(0)).collect())
     }
 
-    /// The slot of `revision` and its round, from 1. 0 is an empty slot.
+    /// The slot of `revision` in the ring buffer, and the ring's lap number. Laps count from 1, so 0 marks an empty slot.
     fn place(&self, revision: i64) -> (&AtomicU64, u64) {
         let revision = revision.unsigned_abs();
         let slot = &self.0[(revision % Self::SLOTS) as usize];
@@ -167,12 +166,12 @@ impl Times {
     }
 }
 
-/// A value with the time at which its put was due, and the rest of `letters`.
+/// A put's value: `letters` with the first 8 bytes replaced by `due_ns`, from which watchers compute the event's delay.
 pub(super) fn value_due(due_ns: u64, letters: &Bytes) -> Bytes {
     [&due_ns.to_be_bytes(), &letters[VALUE_BYTES_MIN..]].concat().into()
 }
 
-/// A watcher to create: its request and its target.
+/// A watcher to create: its request, and the index of the key or prefix that it watches.
 #[derive(Clone)]
 pub(super) struct WatcherPlan {
     pub(super) request: WatchCreateRequest,
@@ -260,7 +259,7 @@ impl Feed {
         next.ok_or_else(|| "watch: the server ended the stream".into())
     }
 
-    /// Handles a message. Returns the index of the watcher that it reports as created.
+    /// Checks and times the events of a watch response. Returns the watch id if the response confirms a creation.
     fn absorb(
         &self,
         site: &Site,
@@ -328,11 +327,11 @@ pub(super) fn time(site: &Site, writes: &Writes, event: &Event, at: Instant) {
     }
 }
 
-/// Tasks that follow the feeds of a thread.
+/// The tasks that receive the events of a thread's watch streams.
 pub(super) struct Following {
     feeds: Vec<Rc<Feed>>,
     tasks: Vec<runtime::Task<()>>,
-    /// Whether a task has found an error.
+    /// Whether a watch stream has failed or delivered a wrong event.
     broken: Rc<Cell<bool>>,
 }
 
@@ -353,7 +352,7 @@ impl Following {
         Following { feeds, tasks, broken }
     }
 
-    /// Whether no further events are to be expected.
+    /// Whether a watch stream has failed, so that waiting for its events is pointless.
     pub(super) fn is_broken(&self) -> bool {
         self.broken.get()
     }
@@ -378,7 +377,7 @@ impl Following {
         Timer::new(SETTLE).await;
         site.count("events-expected", self.expected(writes));
         site.count("events-received", self.events());
-        // After an error, which is recorded, the rest of the events is not checked.
+        // Check the numbers of events only if no watch stream has failed. A stream's failure is already counted.
         if !self.broken.get()
             && let Some(error) = self.judge(writes, timeout)
         {
@@ -401,7 +400,7 @@ impl Following {
         self.watchers(|watcher| writes.expected(watcher.target))
     }
 
-    /// The first error in the watchers' numbers of events.
+    /// An error text if any watcher has received fewer or more events than there were acknowledged writes.
     fn judge(&self, writes: &Writes, timeout: Duration) -> Option<String> {
         let expected = |watcher: &Watcher| writes.expected(watcher.target);
         let missing = self.watchers(|w| expected(w).saturating_sub(w.events));

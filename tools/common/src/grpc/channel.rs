@@ -4,10 +4,10 @@
 //! steps is one function.
 //!
 //! A lost connection fails its open calls and streams. The channel connects again at once, so later calls wait for at
-//! most the dial timeout. If that fails, all further calls fail. A call that the server has not processed is sent again
-//! once.
+//! most the dial timeout. If that fails, all further calls fail. A call that the server has not processed is sent again,
+//! up to [`RETRIES_MAX`] times.
 //!
-//! A call that is refused because its token has expired is sent again once with a new token.
+//! A call that is refused because its token has expired is sent again with a new token.
 //!
 //! After a loss, a channel with several servers ([`Channel::connect_to_any`]) connects to the next one.
 //!
@@ -55,7 +55,6 @@ pub struct Channel {
     _driver: runtime::Task<()>,
 }
 
-/// An open stream.
 pub struct Stream {
     shared: Rc<Shared>,
     call: Rc<Call>,
@@ -71,7 +70,7 @@ struct Shared {
     /// Streams with data to send.
     sending: RefCell<Vec<Rc<Call>>>,
     login: RefCell<LoginState>,
-    /// Wakes the driver.
+    /// Wakes the task that drives the connection.
     waker: RefCell<Option<Waker>>,
     /// The reason why the channel has no connection any more.
     dead: RefCell<Option<String>>,
@@ -86,7 +85,7 @@ enum LoginState {
     Valid,
     /// A login is in progress. Calls wait for its token.
     Renewing,
-    /// The token for further calls.
+    /// A login has returned a new token, which the connection does not use yet.
     Renewed(Token),
 }
 
@@ -104,7 +103,7 @@ struct Places {
 struct Call {
     path: usize,
     keep: Keep,
-    /// The client may send more messages.
+    /// Whether the call is a bidirectional stream, on which the client may send more messages.
     open_ended: bool,
     state: RefCell<CallState>,
 }
@@ -121,7 +120,7 @@ struct CallState {
     waker: Option<Waker>,
 }
 
-/// The current connection.
+/// A channel's current socket with its HTTP/2 state. A reconnection replaces it.
 struct Link {
     transport: Transport,
     connection: Connection<Rc<Call>>,
@@ -131,11 +130,11 @@ struct Link {
     used: bool,
 }
 
-/// Why a link ended.
+/// Why a channel's connection ended.
 enum Ended {
     /// The server accepts no further calls on this connection.
     Drained,
-    /// [`Channel::leave`] was called.
+    /// The user of the channel gave up the connection with [`Channel::leave`], to move to the next server.
     Left,
     Lost(TransportError),
 }
@@ -322,7 +321,7 @@ impl Shared {
                 return Poll::Ready(Ended::Drained);
             }
             let received = link.transport.poll_receive(cx, &mut link.connection);
-            // Deliver what was complete before the error.
+            // Deliver the responses that are complete, even if the read failed.
             self.hand_out(link);
             match received {
                 Poll::Pending => {
@@ -363,7 +362,7 @@ impl Shared {
         }
         for call in self.sending.take() {
             let mut state = call.state.borrow_mut();
-            // The call may have ended. Then its stream id may belong to an earlier connection.
+            // Send nothing for a call that has ended: its stream id may belong to an earlier connection.
             if let (Some(stream), None) = (state.stream, &state.end) {
                 connection.send(stream, &std::mem::take(&mut state.request));
             }
@@ -418,7 +417,7 @@ impl Shared {
         self.login.replace(LoginState::Renewing);
         let (shared, dial, old) = (self.clone(), dial.clone(), link.connection.token_number());
         runtime::spawn_local(async move {
-            // If the login fails, the calls get the refusal of the old token again.
+            // If the login fails, keep the old token. The server then refuses the retried calls again.
             let token = login.renew(&dial, old).await.unwrap_or_else(|_| login.token());
             shared.login.replace(LoginState::Renewed(token));
             shared.wake();

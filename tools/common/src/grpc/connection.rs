@@ -33,7 +33,7 @@ use urd_proto::http2::hpack::{Decoder, Fields, HeaderError};
 
 /// Limit of a header block in several CONTINUATION frames.
 const HEADER_BLOCK_BYTES_MAX: usize = 64 * 1024;
-/// Limit of the responses to PING and SETTINGS that the server does not read.
+/// Limit of unsent acknowledgements of PING and SETTINGS. Beyond it, the connection to a server that does not read fails.
 const ANSWERS_BYTES_MAX: usize = 1024 * 1024;
 
 /// Why a connection cannot continue. All its open calls fail.
@@ -70,7 +70,7 @@ struct Upload {
     sent: usize,
     /// The peer's window of the stream, relative to its initial size.
     credit: i64,
-    /// The request ends with these bytes.
+    /// Whether the request ends with the pending data, so that the last DATA frame gets END_STREAM.
     ends: bool,
 }
 
@@ -122,9 +122,9 @@ pub struct Connection<T> {
     windows: Windows,
     /// A header block whose end has not arrived yet.
     continued: Option<(Head, Vec<u8>)>,
-    /// The trailers of the last successful response.
+    /// The encoded trailers of the last successful response. Equal trailers are not decoded again.
     trailers_ok: Vec<u8>,
-    /// The headers of the last successful response.
+    /// The encoded headers of the last successful response. Equal headers are not decoded again.
     headers_ok: Vec<u8>,
     draining: bool,
     finished: Vec<Finished<T>>,
@@ -132,7 +132,7 @@ pub struct Connection<T> {
 }
 
 impl<T> Connection<T> {
-    /// A connection whose output has the preface.
+    /// Creates a connection with the HTTP/2 preface and the client's SETTINGS ready to send.
     pub fn new(head: RequestHead) -> Connection<T> {
         let mut output = PREFACE.to_vec();
         put_settings(&mut output, &[(setting::HEADER_TABLE_SIZE, 0), (setting::ENABLE_PUSH, 0)]);
@@ -175,7 +175,7 @@ impl<T> Connection<T> {
         self.head.set_token(token);
     }
 
-    /// The number of the current token.
+    /// The sequence number of the auth token that calls are sent with. Each new login increments it.
     pub fn token_number(&self) -> u64 {
         self.head.token_number()
     }
@@ -219,7 +219,7 @@ impl<T> Connection<T> {
         self.start_at(0, message, keep, context);
     }
 
-    /// Starts a call of path number `path`. Returns its stream.
+    /// Starts a call of the gRPC method with index `path` in the `RequestHead`. Returns the stream id.
     pub fn start_at(&mut self, path: usize, message: &[u8], keep: Keep, context: T) -> u32 {
         let stream = self.begin(path, keep, context);
         let length = message.len() as i64;
@@ -377,10 +377,10 @@ impl<T> Connection<T> {
         }
     }
 
-    /// A whole header block: the headers or the trailers of a response.
+    /// Handles a complete header block: the headers or the trailers of a response.
     fn header_block(&mut self, head: Head, block: &[u8]) -> Result<(), ConnectionError> {
         let Some(incoming) = self.streams.get_mut(&head.stream) else {
-            // The stream was reset. Nothing is lost, as the client has no dynamic table.
+            // Skip the headers of a stream that was reset. That is safe, as the client has no HPACK dynamic table to update.
             return Ok(());
         };
         let ends = head.has(flag::END_STREAM);
@@ -392,7 +392,7 @@ impl<T> Connection<T> {
             let mut fields = Fields::new(HEADER_BLOCK_BYTES_MAX);
             Decoder::new(0).decode(block, &mut fields)?;
             let checked = super::status::check_block(&fields, ends, incoming.begun);
-            // Trailers that are valid after headers may be invalid without them.
+            // Cache a valid header block to skip decoding it next time, except that of a trailers-only response.
             if checked.is_ok() && (!ends || incoming.begun) {
                 known.clear();
                 known.extend_from_slice(block);
@@ -446,7 +446,7 @@ impl<T> Connection<T> {
                     self.peer.window_initial = value.into();
                 }
                 setting::MAX_FRAME_SIZE => {
-                    // Larger frames would not be faster.
+                    // Keep frames at 16 KiB even if the server allows more: larger frames would not be faster.
                     self.peer.frame_bytes_max = PAYLOAD_BYTES_MAX.min(value as usize).max(1);
                 }
                 _ => {}
@@ -480,7 +480,7 @@ impl<T> Connection<T> {
         Ok(())
     }
 
-    /// The server accepts no new calls. Calls that it has not processed may be repeated.
+    /// Handles GOAWAY: no new calls start, and those that the server has not processed fail as safe to repeat.
     fn goaway(&mut self, payload: &[u8]) -> Result<(), ConnectionError> {
         let (Some(last), Some(code)) = (payload.first_chunk::<4>(), payload.get(4..8)) else {
             return Err(ConnectionError::Protocol("GOAWAY too short"));

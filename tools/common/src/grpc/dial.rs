@@ -16,7 +16,7 @@ use crate::tls::Encryption;
 /// Pauses between attempts to reconnect double from `PAUSE_MIN` to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// Timeout of an attempt at one of several servers. A stopped process accepts connections and never responds.
+/// Timeout for connecting to one of several servers. It is short because a paused process accepts and never responds.
 const BRIEF_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 /// A server to connect to, the calls to make there, and a timeout.
@@ -50,8 +50,8 @@ impl Dial {
         self.connect_within(self.timeout.min(BRIEF_TIMEOUT_MAX)).await
     }
 
-    /// Connects again after a loss, until the timeout. After a connection that was not `used` there is a pause first:
-    /// the server accepts connections and ends them at once.
+    /// Reconnects after a loss, with retries until the timeout. Pauses first if the lost connection got no response (`used` is
+    /// false), to avoid a busy loop with a server that accepts connections and closes them at once.
     pub async fn again<T>(&self, used: bool) -> Result<(Transport, Connection<T>), TransportError> {
         let deadline = Instant::now() + self.timeout;
         let mut pause = if used { Duration::ZERO } else { PAUSE_MIN };

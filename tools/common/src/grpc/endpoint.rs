@@ -13,7 +13,6 @@ use super::transport::Address;
 use crate::target::{ServerAddress, Target, TargetError};
 use crate::tls::{ClientTls, Encryption, HTTP_2, TlsError};
 
-/// The port of an endpoint without one.
 const PORT_DEFAULT: u16 = 2379;
 
 /// A server, in one of the forms of [`Target`].

@@ -20,7 +20,7 @@ pub(super) struct State {
     pub(super) renewing: bool,
 }
 
-/// A token with its number: the first one of a login has number 0.
+/// An auth token with a sequence number, which starts at 0 and grows with each new login.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Token {
     /// The token that requests carry. `None` while authentication is disabled.

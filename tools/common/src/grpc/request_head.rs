@@ -43,7 +43,7 @@ impl RequestHead {
         Some(head)
     }
 
-    /// The head for another path of the same authority, without a token.
+    /// Request headers for the gRPC method `path` at the same authority, without an auth token.
     pub(super) fn for_path(&self, path: &'static str) -> RequestHead {
         let (authority, token) = (self.authority.clone(), Token::default());
         RequestHead { authority, paths: vec![path], token }
@@ -57,7 +57,7 @@ impl RequestHead {
         shared + self.paths.iter().map(|path| entry_bytes(path_field(path))).sum::<usize>()
     }
 
-    /// The fields of all calls, in grpc-go's order after the path.
+    /// The header fields that all calls share, in the order in which grpc-go sends them after `:path`.
     fn shared_fields(&self) -> impl Iterator<Item = Field<'_>> {
         let fields = [
             (1, ":authority", self.authority.as_str()),
@@ -74,7 +74,7 @@ fn path_field(path: &str) -> Field<'_> {
     (4, ":path", path)
 }
 
-/// Appends the headers that only `path` has. Like API servers and etcdctl, a watch requires a leader.
+/// Appends the headers that only method `path` has: `hasleader` for a watch, as API servers and etcdctl send it.
 fn put_own_fields(block: &mut Vec<u8>, path: &str) {
     if path == "/etcdserverpb.Watch/Watch" {
         put_literal(block, 0x00, 4, 0, b"hasleader", b"true");
@@ -85,15 +85,15 @@ fn put_own_fields(block: &mut Vec<u8>, path: &str) {
 pub struct HeadEncoder {
     head: RequestHead,
     table: Table,
-    /// The number of fields in the peer's table. The newest has the lowest index.
+    /// The number of header fields added to the peer's HPACK dynamic table so far. The newest has the lowest index.
     entered: usize,
-    /// The number of the first field that all paths share, if these are in the table.
+    /// The insertion number, in the HPACK dynamic table, of the first header field that all calls share. `None` until added.
     shared_entered: Option<usize>,
-    /// By path: the number of its field in the table.
+    /// For each gRPC method: the insertion number of its `:path` field in the HPACK dynamic table. `None` until added.
     path_entered: Vec<Option<usize>>,
-    /// By path: the block of all further calls. Empty until it is known.
+    /// For each gRPC method: the encoded header block that further calls reuse. Empty until it is first needed.
     ready: Vec<Vec<u8>>,
-    /// A block for a single call.
+    /// A header block that changes the peer's HPACK dynamic table, and so is sent only once.
     once: Vec<u8>,
 }
 
@@ -120,7 +120,7 @@ impl HeadEncoder {
         }
     }
 
-    /// Sets the token of further calls. All fields enter the table again.
+    /// Sets the auth token of further calls. The next calls add all header fields to the HPACK dynamic table again.
     pub(super) fn set_token(&mut self, token: Token) {
         self.head.token = token;
         self.shared_entered = None;
@@ -143,7 +143,7 @@ impl HeadEncoder {
         }
     }
 
-    /// The block for a call of path number `path`.
+    /// The encoded header block for a call of the gRPC method with index `path`.
     pub fn block(&mut self, path: usize) -> &[u8] {
         if self.ready[path].is_empty() {
             match self.table {
@@ -175,7 +175,7 @@ impl HeadEncoder {
         std::iter::once(path_field(self.head.paths[path])).chain(self.head.shared_fields())
     }
 
-    /// A block that enters missing fields into the peer's table and refers to the others.
+    /// Encodes a header block that adds missing fields to the peer's HPACK dynamic table and refers to those already in it.
     fn entering(&mut self, path: usize) -> Vec<u8> {
         let shared_entered = self.shared_entered;
         let mut block = POST_HTTP.to_vec();
@@ -197,7 +197,7 @@ impl HeadEncoder {
         block
     }
 
-    /// Encodes the blocks of references again: each new entry changes all indexes.
+    /// Re-encodes the cached header blocks, because each new entry in the HPACK dynamic table shifts all indexes.
     fn refer(&mut self) {
         let Some(shared) = self.shared_entered else { return };
         let paths = self.head.paths.iter().zip(&self.path_entered);

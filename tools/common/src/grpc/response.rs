@@ -3,9 +3,9 @@
 use super::status::CallError;
 use super::window::StreamWindow;
 
-/// The largest first allocation for a message.
+/// Most bytes that are allocated for a message in advance, whatever length the server declares.
 const RESERVED_BYTES_MAX: usize = 64 << 20;
-/// Size of the prefix (here: head) of a gRPC message: the compressed flag and the length.
+/// Size of the prefix of a gRPC message: the compressed flag and the length.
 pub const MESSAGE_HEAD_BYTES: usize = 5;
 
 /// Which part of a response to keep.
@@ -13,7 +13,7 @@ pub const MESSAGE_HEAD_BYTES: usize = 5;
 pub enum Keep {
     Message,
     Nothing,
-    /// The response is a stream. Each message is [`Arrived`](super::connection::Arrived).
+    /// The response is a stream. Each message is delivered on its own, as an [`Arrived`](super::connection::Arrived).
     Each,
 }
 
@@ -21,11 +21,11 @@ pub enum Keep {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Response {
     pub message_bytes: u64,
-    /// The message, if it was kept.
+    /// The encoded response message. Empty unless the call was started with [`Keep::Message`].
     pub message: Vec<u8>,
 }
 
-/// An open call.
+/// The state of an open call's response.
 pub(super) struct Incoming<T> {
     pub(super) context: T,
     /// The response's headers have arrived.
@@ -44,7 +44,7 @@ impl<T> Incoming<T> {
 /// The messages of a response: one, or any number in a stream.
 pub(super) struct Body {
     head: [u8; MESSAGE_HEAD_BYTES],
-    /// Received bytes of the current message, with its head.
+    /// Received bytes of the current message, including gRPC's 5-byte prefix.
     received: u64,
     keep: Keep,
     message: Vec<u8>,
@@ -97,13 +97,13 @@ impl Body {
         }
     }
 
-    /// Bytes of head and message, once the head is known.
+    /// The size of the current message with gRPC's 5-byte prefix. Valid once the prefix has arrived.
     fn expected(&self) -> u64 {
         let [_, length @ ..] = self.head;
         MESSAGE_HEAD_BYTES as u64 + u64::from(u32::from_be_bytes(length))
     }
 
-    /// Missing bytes of the current message. 0 until its head is complete.
+    /// Missing bytes of the current message. 0 until gRPC's 5-byte prefix is complete.
     pub(super) fn missing(&self) -> u64 {
         if self.received < MESSAGE_HEAD_BYTES as u64 { 0 } else { self.expected() - self.received }
     }

@@ -25,7 +25,7 @@ pub enum CallError {
     Lost(String),
     #[error("malformed response: {0}")]
     Malformed(&'static str),
-    /// Informational headers, which precede those of the response.
+    /// An informational (1xx) header block. The connection skips it and waits for the final headers.
     #[error("informational response")]
     Interim,
 }

@@ -45,7 +45,7 @@ pub enum TransportError {
 /// A connected stream.
 pub struct Transport {
     stream: Stream<TcpStream>,
-    /// Sent bytes of the connection's output.
+    /// How many bytes of the connection's output buffer are already written to the socket.
     sent: usize,
     /// Received bytes of an incomplete frame.
     partial: Vec<u8>,
@@ -123,7 +123,7 @@ impl Transport {
     pub async fn open<T>(&mut self, connection: &mut Connection<T>) -> Result<(), TransportError> {
         poll_fn(|cx| {
             while !connection.is_open() {
-                // If the socket takes no more now, sending continues later.
+                // Only a send error ends the wait for the server's settings. If the socket is full, a later poll sends the rest.
                 if let Poll::Ready(Err(error)) = self.poll_send(cx, connection) {
                     return Poll::Ready(Err(error));
                 }
@@ -158,7 +158,6 @@ fn plain_reason(error: io::Error) -> String {
     }
 }
 
-/// An address to connect to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Address {
     Tcp(SocketAddr),

@@ -56,7 +56,7 @@ pub async fn call<Q: Message, R: Message + Default>(
     }
 }
 
-/// Calls the first path of `dial`.
+/// Calls the first gRPC method that `dial` lists, on a new connection and with a timeout.
 async fn call_at<Q: Message, R: Message + Default>(
     dial: &Dial,
     request: &Q,
@@ -147,7 +147,7 @@ impl Login {
     }
 }
 
-/// Lets other tasks try when this login ends, also if it is cancelled.
+/// A guard that lets other tasks log in once the current login ends or is cancelled.
 struct Renewing<'a>(&'a Login);
 
 impl Drop for Renewing<'_> {

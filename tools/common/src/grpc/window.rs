@@ -12,13 +12,13 @@ use urd_proto::http2::frame::{Head, WINDOW_DEFAULT, WINDOW_MAX, kind, setting};
 
 /// Largest size to which windows grow.
 const WINDOW_GROWN_MAX: u32 = 16 << 20;
-/// A window is too small if a sample fills at least this share of it.
+/// The receive window grows if the bytes received during one ping fill at least this share of it.
 const FULL: f64 = 0.66;
-/// The first round trips, fewer than this, have equal weights in the average.
+/// Below this number of pings, the round-trip time is a plain mean. From then on it is a moving average.
 const AVERAGED: u64 = 10;
 /// Weight of a new sample in the average round-trip time, from sample number `AVERAGED` on.
 const NEWER: f64 = 0.9;
-/// A sample has the data of up to this many round trips.
+/// The bandwidth estimate assumes that the bytes received during one ping took this many round trips.
 const SAMPLED_TRIPS: f64 = 1.5;
 /// Payload of the client's pings, which identifies the responses.
 const PING: [u8; 8] = *b"urd bdp?";
@@ -95,7 +95,7 @@ impl Windows {
 pub(super) struct StreamWindow {
     /// Bytes received since the last WINDOW_UPDATE.
     used: u32,
-    /// Bytes by which the window is larger than its size, for the rest of a large message.
+    /// Additional flow-control credit that the stream was granted for the rest of a large message, in bytes.
     extra: u32,
 }
 

@@ -56,7 +56,7 @@ pub(super) struct Cache {
     channel: Rc<Channel>,
     listing: Listing,
     contents: RefCell<Contents>,
-    /// An error was found and recorded.
+    /// The cache's watch ended with an error, which is already counted. The cache is no longer updated.
     broken: Cell<bool>,
 }
 
@@ -95,7 +95,7 @@ impl Contents {
             false => self.entries.insert(pair.key.clone(), Entry::new(pair)),
         };
         let follows = match before {
-            // A deletion has only the key and its revision. The previous pair may be compacted.
+            // A delete event has no version, so check its `prev_kv` against the cache, unless a compaction has removed it.
             Some(before) if deletes => {
                 event.prev_kv.as_ref().is_none_or(|pair| pair.mod_revision == before.modified)
             }
@@ -134,13 +134,13 @@ impl Contents {
 }
 
 impl Cache {
-    /// Connects and lists.
+    /// Opens a connection for a new cache, and fills the cache with a list of all objects.
     pub(super) async fn open(
         plan: &Arc<Kubernetes>,
         site: &Rc<Site>,
         nth: u64,
     ) -> Result<Rc<Cache>, String> {
-        // API servers list over RangeStream since Kubernetes 1.37, and in pages before.
+        // Every second cache lists over RangeStream, as API servers do since Kubernetes 1.37. Earlier ones list in pages.
         let listing = if nth % 2 == 1 { Listing::Stream } else { plan.listing() };
         let cache = Cache {
             plan: plan.clone(),
@@ -160,7 +160,7 @@ impl Cache {
         Ok(())
     }
 
-    /// Applies all changes to the cache. Returns the first error.
+    /// Watches the objects and applies their events to the cache, until an error ends that. Returns the error.
     pub(super) async fn keep_updated(&self) -> String {
         loop {
             let gone_on = match self.watch().await {
@@ -217,7 +217,7 @@ impl Cache {
         }
     }
 
-    /// The next message. With `--survive-failover`, leaves a member that does not even answer progress requests.
+    /// The next watch response. With `--survive-failover`, switches to another member if even progress requests get no response.
     async fn next(&self, stream: &Stream) -> Result<Message, Ended> {
         let next = async {
             match stream.next().await {
@@ -261,7 +261,7 @@ impl Cache {
             let revision = response.header.map_or(0, |header| header.revision);
             return contents.progress(revision).map_err(Ended::Wrong);
         }
-        // Objects that were created before the load do not count.
+        // Count and time only the events of the load, not those of the objects that were created before it.
         let first = self.plan.revision.load(Ordering::SeqCst) + 1;
         for event in &response.events {
             contents.apply(event).map_err(Ended::Wrong)?;
@@ -283,7 +283,7 @@ impl Cache {
             Ok(())
         };
         within(timeout, "a cache's progress to the last revision", as_new).await?;
-        // The first error is in the record already.
+        // Skip the comparison for a cache whose watch has failed: that error is already counted.
         if self.broken.get() { Ok(()) } else { self.contents.borrow().compare(listed) }
     }
 }

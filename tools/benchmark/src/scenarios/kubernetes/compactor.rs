@@ -13,10 +13,10 @@ use urd_tools::runtime::Timer;
 
 const KEY: Bytes = Bytes::from_static(b"compact_rev_key");
 
-/// The result of the last transaction.
+/// The result of the compactor's last transaction on `compact_rev_key`.
 #[derive(Clone, Copy, Default)]
 struct Last {
-    /// The key's version.
+    /// The version of `compact_rev_key`, which counts the compactions.
     version: i64,
     revision: i64,
 }
@@ -53,7 +53,7 @@ async fn compact(site: &Site, client: &Client, last: Last) -> Result<Last, Strin
         let compacted: Result<(CompactionResponse, _), _> =
             site.call(&client.channel, Method::Compact, &request).await;
         match compacted {
-            // A retry after a lost response: the first attempt has compacted already.
+            // After a failover, "compacted" counts as success: the first attempt compacted, and its response was lost.
             Err(error) if site.survives() && Kubernetes::is_compacted(&error) => {}
             compacted => drop(compacted?),
         }

@@ -9,9 +9,9 @@ use std::fmt::Write;
 
 use crate::generate::{below, mixed};
 
-/// API servers write these bytes before protobuf.
+/// The magic bytes with which Kubernetes' API servers begin each object that they store as protobuf.
 const PROTOBUF_PREFIX: &[u8] = b"k8s\0";
-/// Seconds of Unix time around which objects are created.
+/// The earliest timestamp in generated objects, in seconds of Unix time.
 const CREATED: u64 = 1_700_000_000;
 
 const SYLLABLES: [&str; 24] = [
@@ -19,7 +19,6 @@ const SYLLABLES: [&str; 24] = [
     "pay", "qu", "re", "ser", "ti", "un", "ver", "wi", "zen",
 ];
 
-/// A random sequence.
 struct Random {
     seed: u64,
     nth: u64,
@@ -44,7 +43,6 @@ impl Random {
         (0..self.below(3) + 2).map(|_| SYLLABLES[self.below(24) as usize]).collect()
     }
 
-    /// A text of some words.
     fn sentence(&mut self) -> String {
         let words = self.below(24) + 10;
         (0..words).map(|_| self.word()).collect::<Vec<_>>().join(" ")
@@ -82,7 +80,7 @@ impl Random {
     }
 }
 
-/// A container of a workload.
+/// The random properties of one container in a generated Pod or custom resource.
 struct Container {
     name: String,
     image: String,
@@ -148,7 +146,7 @@ fn fields_of(containers: &[Container]) -> Value {
     })
 }
 
-/// The object `number` of `seed`, with at least `bytes_min` bytes.
+/// Generates a Pod (even `number`) or a custom resource (odd) of at least `bytes_min` bytes. Equal arguments give equal bytes.
 pub(super) fn object(seed: u64, number: u64, bytes_min: usize) -> Vec<u8> {
     let make = if number.is_multiple_of(2) { pod } else { custom_resource };
     let mut containers = bytes_min as u64 / 4096 + 1;
@@ -205,7 +203,7 @@ fn custom_resource(random: &mut Random, containers: u64) -> Vec<u8> {
     object.to_string().into_bytes()
 }
 
-/// A protobuf message.
+/// A builder that encodes a protobuf message field by field.
 #[derive(Default)]
 struct Message(Vec<u8>);
 

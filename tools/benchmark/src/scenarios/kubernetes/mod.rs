@@ -47,11 +47,11 @@ use urd_proto::etcdserverpb::{
 };
 use urd_tools::runtime::{self, Timer};
 
-/// Leases of Event objects: their TTL, and how long and by how many objects they are shared.
+/// TTL of the leases of Event objects: an hour, plus the time during which new objects share a lease.
 const LEASE_TTL_SECONDS: i64 = 60 * 60 + LEASE_SHARED_FOR.as_secs() as i64;
 const LEASE_SHARED_FOR: Duration = Duration::from_secs(60);
 const LEASE_OBJECTS_MAX: u64 = 1000;
-/// Attempts at one update. With one client per object, the second succeeds.
+/// Maximum number of attempts at one conditional write. The second should succeed, as each object has one writer at a time.
 const ATTEMPTS_MAX: usize = 10;
 
 /// A write to an object.
@@ -83,7 +83,7 @@ impl Lease {
     }
 }
 
-/// `operation` if the key was last changed at `revision`, else a read of the key.
+/// A transaction that runs `operation` if the mod revision of `key` is `revision`, and else reads the key.
 fn optimistic(key: Bytes, revision: i64, operation: RequestOp) -> TxnRequest {
     TxnRequest {
         compare: vec![unchanged_since(key.clone(), revision)],
@@ -132,7 +132,7 @@ impl Part {
                     self.plan.newest.fetch_max(made, Ordering::SeqCst);
                     return Ok(at);
                 }
-                // No other client deletes this object, so an earlier attempt deleted it and its response was lost.
+                // Only this client deletes the object, so a missing key means success: an earlier response was lost.
                 (Err(0), at) if change == Change::Delete => return Ok(at),
                 (Err(found), _) => {
                     self.site.count("conflicts", 1);
@@ -143,7 +143,7 @@ impl Part {
         Err(format!("no success in {ATTEMPTS_MAX} attempts"))
     }
 
-    /// Creates all objects of this thread, or reads the revisions of existing ones.
+    /// Writes this thread's initial objects. Objects that an earlier run has left are overwritten.
     async fn fill(self: Rc<Self>, client: Client) -> Result<(), String> {
         loop {
             let absent = self.objects.borrow_mut().take_absent_below(self.plan.args.objects);
@@ -183,7 +183,7 @@ impl Part {
         if let Ok(at) = created {
             self.written(&object, at);
         }
-        // After an error it is unknown whether the object exists. The next operation finds out.
+        // Treat the object as existing even if its creation failed: the outcome is unknown, and the next operation finds out.
         self.objects.borrow_mut().give_present(object);
         created
     }
@@ -241,7 +241,7 @@ impl Part {
             (Err(_), _) if !self.site.survives() => {
                 Err("an Event object of this run exists already".into())
             }
-            // The object exists if the response to the first attempt was lost.
+            // With `--survive-failover`, an existing Event object counts as created by an attempt whose response was lost.
             (_, at) => Ok(at),
         }
     }
@@ -268,7 +268,7 @@ impl Part {
         }
         let (channel, listing) = (self.site.channel(0), self.plan.listing());
         let (listed, read) = self.plan.list_all(&self.site, &channel, listing).await?;
-        // Without progress notifications, a cache knows only revisions that changed an object.
+        // Choose the revision that caches must reach. Without progress notifications, it is the last change of an object.
         let newest = match self.plan.args.progress_interval.is_zero() {
             true => self.plan.newest.load(Ordering::SeqCst),
             false => read.revision,
@@ -276,7 +276,7 @@ impl Part {
         for cache in caches {
             cache.check(&listed, newest).await?;
         }
-        // After an error it is unknown whether the object was written.
+        // Skip the check of the writes if any request failed: it is unknown whether a failed write was applied.
         if !self.site.record.borrow().error_counts.is_empty() {
             return Ok(());
         }
@@ -310,7 +310,7 @@ impl Scenario for Kubernetes {
     fn run(self: Arc<Self>, site: Rc<Site>) -> Running {
         Box::pin(async move {
             self.writes.writer_comes();
-            // With few clients, only the first threads have any.
+            // Divide the objects among the threads that have clients. With fewer clients than threads, only the first threads do.
             let sharing = site.threads.min(self.clients) as u64;
             let part = Rc::new(Part {
                 plan: self.clone(),
@@ -324,7 +324,7 @@ impl Scenario for Kubernetes {
             for nth in site.share(self.args.watchers) {
                 caches.push(Cache::open(&self, &site, nth).await?);
             }
-            // Conflicts with objects of earlier runs do not count.
+            // Reset the counters, so that the preparation's conflicts with objects of earlier runs are not reported.
             site.record.borrow_mut().counters.clear();
             site.begin()?;
             let beside = part.accompany(&caches);

@@ -14,7 +14,7 @@ pub(super) struct Objects {
     present: Vec<Object>,
     /// Deleted objects, to be created again.
     absent: Vec<u64>,
-    /// The first number that was never used.
+    /// The lowest object number of this thread that was never used.
     next: u64,
     step: u64,
 }
@@ -30,7 +30,7 @@ impl Objects {
         if needs_one && self.present.is_empty() { Operation::Create } else { wanted }
     }
 
-    /// Takes an object that does not exist.
+    /// Takes an object for a client to create: a deleted one, or else one with a new number.
     pub(super) fn take_absent(&mut self) -> Object {
         let number = self.absent.pop().unwrap_or_else(|| {
             self.next += self.step;
@@ -39,7 +39,7 @@ impl Objects {
         Object { number, revision: 0 }
     }
 
-    /// Takes an object below `end` that never existed.
+    /// Takes the next object to create before the load. `None` once the object numbers have reached `end`.
     pub(super) fn take_absent_below(&mut self, end: u64) -> Option<Object> {
         (self.next < end).then(|| self.take_absent())
     }
@@ -55,7 +55,7 @@ impl Objects {
         self.present[(random % self.present.len() as u64) as usize].number
     }
 
-    /// Compares all objects with their mod revisions in `changed_at`, 0 for absent ones.
+    /// Checks that each object's last acknowledged revision is the mod revision that `changed_at` returns (0 if deleted).
     pub(super) fn check(&self, changed_at: impl Fn(u64) -> i64) -> Result<(), String> {
         let absent = self.absent.iter().map(|&number| Object { number, revision: 0 });
         for Object { number, revision } in self.present.iter().copied().chain(absent) {

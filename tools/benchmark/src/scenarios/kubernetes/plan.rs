@@ -113,10 +113,10 @@ pub(crate) struct Kubernetes {
     pub(super) clients: usize,
     pub(super) seed: u64,
     pub(super) values: Values,
-    /// Distinguishes the Event objects of this run from others.
+    /// The start time in Unix nanoseconds. It is part of the keys of Event objects, which therefore differ between runs.
     pub(super) run: u128,
     pub(super) writes: Arc<Writes>,
-    /// The revision after the objects were created.
+    /// The store's revision after the initial objects were created, before the load.
     pub(super) revision: AtomicI64,
     /// The last revision that changed an object.
     pub(super) newest: AtomicI64,
@@ -174,7 +174,7 @@ impl Kubernetes {
         format!("{}object-{number:09}", self.args.prefix).into()
     }
 
-    /// How clients list.
+    /// Whether clients list in pages or over RangeStream, as `--list-stream` says.
     pub(super) fn listing(&self) -> Listing {
         if self.args.list_stream { Listing::Stream } else { Listing::Pages }
     }
@@ -210,7 +210,7 @@ impl Kubernetes {
             match read {
                 Ok(read) => return Ok((taken, read)),
                 Err(error) if error == INTERRUPTED => {}
-                // A compaction may overtake a list. Kubernetes' clients then read all objects in one response.
+                // The list's revision was compacted meanwhile. Retry with all objects in one response, as Kubernetes' clients do.
                 Err(error) if Self::is_compacted(&error) => {
                     (listing, request) = (Listing::Pages, self.list(Listing::Stream));
                 }

@@ -32,7 +32,7 @@ impl Values {
 
     /// The new value of object `number`, which was last changed at `revision`.
     pub(super) fn object(&self, number: u64, revision: i64) -> Bytes {
-        // The size of an object does not change.
+        // Derive the size from the object's number alone, so that it stays the same across updates.
         let drawn = self.drawn(number);
         let bytes = self.bytes.map_or_else(|| size(drawn), |bytes| bytes as usize);
         self.value(bytes, drawn, mixed(number, revision.unsigned_abs()))
@@ -44,7 +44,7 @@ impl Values {
         self.value(bytes as usize, self.drawn(number), mixed(!self.seed, number))
     }
 
-    /// A number from 0 to 1 for each object.
+    /// A pseudo-random number from 0 to 1 that selects the size and the manifest of object `number`.
     fn drawn(&self, number: u64) -> f64 {
         mixed(self.seed, number) as f64 / u64::MAX as f64
     }
