@@ -1,9 +1,8 @@
-//! Connections for tonic and hyper: TCP or a unix socket, with or without TLS.
+//! Connections for tonic and the HTTP/1.1 client: TCP or a unix socket, with or without TLS.
 //!
 //! TLS is the server's own ([`crate::tls`]), which uses the I/O traits of `futures`. Two adapters translate them to those of
 //! tokio and hyper.
 
-use std::cell::Cell;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -160,7 +159,7 @@ impl Connector {
         self.server.authority()
     }
 
-    pub(super) async fn connect(self) -> io::Result<Connection> {
+    pub(super) async fn connect(self) -> io::Result<Stream<Socket>> {
         let socket = self.open_socket(Duration::MAX).await?;
         self.handshake(socket).await
     }
@@ -193,10 +192,10 @@ impl Connector {
     }
 
     /// Does the TLS handshake, if the connector uses TLS.
-    pub(super) async fn handshake(&self, socket: Socket) -> io::Result<Connection> {
+    pub(super) async fn handshake(&self, socket: Socket) -> io::Result<Stream<Socket>> {
         match self.encryption.clone() {
-            Some(encryption) => encryption.connect(socket).await.map(Connection),
-            None => Ok(Connection(Stream::Plain(socket))),
+            Some(encryption) => encryption.connect(socket).await,
+            None => Ok(Stream::Plain(socket)),
         }
     }
 }
@@ -211,7 +210,8 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        Box::pin(self.clone().connect())
+        let connecting = self.clone().connect();
+        Box::pin(async { connecting.await.map(Connection) })
     }
 }
 
@@ -221,7 +221,7 @@ trait TokioSocket: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send {}
 impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send> TokioSocket for S {}
 
 /// A socket with the traits of `futures`.
-pub struct Socket(Pin<Box<dyn TokioSocket>>);
+pub(super) struct Socket(Pin<Box<dyn TokioSocket>>);
 
 impl AsyncRead for Socket {
     fn poll_read(
@@ -254,28 +254,23 @@ impl AsyncWrite for Socket {
 }
 
 /// A connection with hyper's traits.
-pub struct Connection<S = Socket>(pub Stream<S>);
+pub struct Connection(Stream<Socket>);
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Read for Connection<S> {
+impl Read for Connection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         mut buffer: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        thread_local! {
-        /// The buffer for reads, kept so that it is zeroed only once. hyper's own buffer is not initialized.
-        static RECEIVED: Cell<Option<Vec<u8>>> = const { Cell::new(None) };
-        }
-        let mut bytes = RECEIVED.take().unwrap_or_else(|| vec![0; READ_BYTES]);
+        let mut bytes = [0; READ_BYTES];
         let length = buffer.remaining().min(READ_BYTES);
-        let read = Pin::new(&mut self.0).poll_read(cx, &mut bytes[..length]);
-        let read = read.map_ok(|length| buffer.put_slice(&bytes[..length]));
-        RECEIVED.set(Some(bytes));
-        read
+        let read = ready!(Pin::new(&mut self.0).poll_read(cx, &mut bytes[..length]))?;
+        buffer.put_slice(&bytes[..read]);
+        Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Write for Connection<S> {
+impl Write for Connection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures_lite::future::Boxed;
 use http::StatusCode;
 use tonic::Status;
 
 use super::connect::Connector;
 use super::failover::{Timeout, within};
-use super::http1::{Cause, HttpRequest, Session};
+use super::http1::{HttpRequest, Session};
 use super::link::{Endpoints, Target};
+use super::route::Cause;
 use super::{CALL_TIMEOUT, Client};
 
 impl Client {
@@ -36,7 +36,7 @@ impl Client {
 }
 
 impl Endpoints {
-    async fn get(&self, path: &'static str) -> Result<Bytes, Status> {
+    async fn get(&self, path: &str) -> Result<Bytes, Status> {
         let deadline = Instant::now() + CALL_TIMEOUT;
         let link = self.link(Timeout::Deadline(deadline)).await?;
         let connector = link.target.http1_connector();
@@ -49,15 +49,11 @@ impl Endpoints {
 }
 
 /// Fetches the page at `path` without a timeout: the caller must limit the time.
-/// The future is boxed, so that the server's crate does not compile hyper's client again.
-fn fetch(connector: Connector, path: &'static str) -> Boxed<Result<Bytes, Cause>> {
-    Box::pin(async move {
-        let request = HttpRequest::new("GET", path).build(connector.authority())?;
-        let mut session = Session::open(connector.connect().await?).await?;
-        let answer = session.send(request, usize::MAX).await?;
-        match StatusCode::from_u16(answer.status)? {
-            status if status.is_success() => Ok(answer.body.into()),
-            status => Err(status.to_string().into()),
-        }
-    })
+async fn fetch(connector: Connector, path: &str) -> Result<Bytes, Cause> {
+    let request = HttpRequest::new("GET", path).encode(connector.authority())?;
+    let answer = Session::new(connector.connect().await?).send(&request, usize::MAX).await?;
+    match StatusCode::from_u16(answer.status)? {
+        status if status.is_success() => Ok(answer.body.into()),
+        status => Err(status.to_string().into()),
+    }
 }

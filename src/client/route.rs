@@ -9,7 +9,9 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 
 use crate::connect::{Connector, Encryption, Proxy, ServerAddress};
-use crate::http1::Cause;
+
+/// An error that is only shown to the user.
+pub type Cause = Box<dyn std::error::Error + Send + Sync>;
 
 /// The connector for an `http://` or `https://` URL. `proxy` and `exceptions` have the forms of `HTTPS_PROXY` and `NO_PROXY`,
 /// and may be empty. `tls` is called only if the server or the proxy uses TLS.

@@ -1,7 +1,7 @@
 //! Blocking requests to one server.
 
 use std::future::poll_fn;
-use std::io;
+use std::io::{self, ErrorKind::TimedOut};
 use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
@@ -11,8 +11,10 @@ use tokio::runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::session::{Answer, Cause, HttpRequest, Session};
+use super::response::Answer;
+use super::session::{HttpRequest, Session};
 use crate::connect::{Connector, Socket};
+use crate::tls::Stream;
 
 /// Time after which an unused connection is closed, before a server or a NAT gateway drops it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -43,10 +45,10 @@ impl Limits {
 pub enum Error {
     /// No byte of the request was sent, so it is safe to send it again.
     #[error("{0}")]
-    NotSent(Cause),
+    NotSent(io::Error),
     /// The request failed, but the server may have handled it.
     #[error("{0}")]
-    Broken(Cause),
+    Broken(io::Error),
 }
 
 type Job = (HttpRequest, oneshot::Sender<Result<Answer, Error>>);
@@ -70,7 +72,7 @@ impl Agent {
     pub fn send(&self, request: HttpRequest) -> Result<Answer, Error> {
         let (reply, replied) = oneshot::channel();
         self.0.send((request, reply)).ok();
-        block_on(replied).unwrap_or_else(|ended| Err(Error::Broken(ended.into())))
+        block_on(replied).unwrap_or_else(|ended| Err(Error::Broken(io::Error::other(ended))))
     }
 }
 
@@ -79,7 +81,7 @@ struct Worker {
     timeouts: Timeouts,
     limits: Limits,
     /// The connection of the last request, if that succeeded. A server that refuses an upload may not read its body.
-    idle: Option<Session<Socket>>,
+    idle: Option<Session<Stream<Socket>>>,
 }
 
 impl Worker {
@@ -92,51 +94,49 @@ impl Worker {
                 job = jobs.recv() => {
                     let Some((request, reply)) = job else { return };
                     let sent = timeout(self.limits.time, self.send(request)).await;
-                    reply.send(sent.unwrap_or_else(|_| Err(Error::Broken(timed_out())))).ok();
+                    reply.send(sent.unwrap_or_else(|_| Err(Error::Broken(TimedOut.into())))).ok();
                 }
             }
         }
     }
 
     async fn send(&mut self, request: HttpRequest) -> Result<Answer, Error> {
-        let request = request.build(self.connector.authority()).map_err(Error::NotSent)?;
+        let request = request.encode(self.connector.authority()).map_err(Error::NotSent)?;
         let mut session = match self.idle.take() {
             Some(session) => session,
             None => self.connect().await.map_err(Error::NotSent)?,
         };
-        let sending = session.send(request, self.limits.response_bytes);
+        let sending = session.send(&request, self.limits.response_bytes);
         let answer = unless_stalled(self.timeouts.response, sending).await;
-        self.idle = answer.as_ref().is_ok_and(|it| it.status < 300).then_some(session);
+        self.idle =
+            answer.as_ref().is_ok_and(|it| it.status < 300 && it.keeps_alive()).then_some(session);
         answer.map_err(Error::Broken)
     }
 
-    async fn connect(&self) -> Result<Session<Socket>, Cause> {
+    async fn connect(&self) -> io::Result<Session<Stream<Socket>>> {
         let socket = self.connector.open_socket(self.timeouts.connect).await?;
-        let opening = async { Session::open(self.connector.handshake(socket).await?).await };
-        unless_stalled(self.timeouts.response, opening).await
+        unless_stalled(self.timeouts.response, self.connector.handshake(socket))
+            .await
+            .map(Session::new)
     }
 }
 
 /// Runs `work`, and fails if its socket does not wake the task for `time`. So a slow upload goes on while bytes move.
 async fn unless_stalled<T>(
     time: Duration,
-    work: impl Future<Output = Result<T, Cause>>,
-) -> Result<T, Cause> {
+    work: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
     let (mut work, mut stall) = (pin!(work), pin!(sleep(time)));
     poll_fn(|context| {
         if !stall.is_elapsed() {
             stall.set(sleep(time));
         }
         match work.as_mut().poll(context) {
-            Poll::Pending => stall.as_mut().poll(context).map(|()| Err(timed_out())),
+            Poll::Pending => stall.as_mut().poll(context).map(|()| Err(TimedOut.into())),
             done => done,
         }
     })
     .await
-}
-
-fn timed_out() -> Cause {
-    io::Error::from(io::ErrorKind::TimedOut).into()
 }
 
 #[cfg(test)]

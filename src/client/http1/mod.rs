@@ -1,10 +1,12 @@
-//! The HTTP/1.1 client of the server and the tools, on hyper.
+//! The HTTP/1.1 client of the server and the tools.
 //!
 //! A [`Session`] is one connection, and runs on any executor. An [`Agent`] serves callers that block: it opens sessions, keeps
 //! them between requests, and has the timeouts.
 
 mod agent;
+mod response;
 mod session;
 
 pub use self::agent::{Agent, Error, Limits, Timeouts};
-pub use self::session::{Answer, Cause, HttpRequest, Session};
+pub use self::response::Answer;
+pub use self::session::{HttpRequest, Session};

@@ -1,22 +1,19 @@
 //! Requests and responses on one connection, without timers.
 
+use std::io;
+
 use bytes::Bytes;
-use futures_lite::future::{or, pending};
-use futures_lite::io::{AsyncRead, AsyncWrite};
-use http::{HeaderMap, Request, header};
-use http_body_util::{BodyExt, Full};
-use hyper::client::conn::http1::{self, Builder, SendRequest};
+use futures_lite::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 
-use crate::connect::Connection;
+use super::response::Answer;
 
-/// An error of the socket, of TLS or of hyper.
-pub type Cause = Box<dyn std::error::Error + Send + Sync>;
+const RECEIVE_BYTES: usize = 16 << 10;
 
-/// A request without `Host` and `Content-Length`, which [`HttpRequest::build`] adds.
+/// A request without `Host` and `Content-Length`, which [`HttpRequest::encode`] adds.
 #[derive(Debug, Clone)]
 pub struct HttpRequest {
     pub method: &'static str,
-    /// The path with the query, at most 65,534 bytes.
+    /// The path with the query, percent-encoded.
     pub path: String,
     pub headers: Vec<(&'static str, String)>,
     pub body: Bytes,
@@ -28,79 +25,69 @@ impl HttpRequest {
         HttpRequest { method, path: path.to_owned(), headers: Vec::new(), body: Bytes::new() }
     }
 
-    /// The request for [`Session::send`]. Fails if HTTP does not allow its path or a header.
-    pub fn build(self, host: &str) -> Result<Request<Full<Bytes>>, Cause> {
-        let request = Request::builder().method(self.method).uri(self.path);
-        let mut request = request.header(header::HOST, host);
-        for (name, value) in self.headers {
-            request = request.header(name, value);
+    /// The bytes for [`Session::send`]. Fails if the path or a header has a character that would end it.
+    pub fn encode(&self, host: &str) -> io::Result<Vec<u8>> {
+        let length = self.body.len().to_string();
+        let headers = [("Host", host)]
+            .into_iter()
+            .chain(self.headers.iter().map(|(name, value)| (*name, value.as_str())))
+            .chain((self.method != "GET").then_some(("Content-Length", length.as_str())));
+        if !self.path.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(io::Error::other("the path is not percent-encoded"));
         }
-        if self.method != "GET" {
-            request = request.header(header::CONTENT_LENGTH, self.body.len());
+        let mut head = String::with_capacity(256 + self.path.len() + self.body.len());
+        head.extend([self.method, " ", &self.path, " HTTP/1.1\r\n"]);
+        for (name, value) in headers {
+            if value.contains(['\r', '\n']) {
+                return Err(io::Error::other(format!("the header {name} has a line break")));
+            }
+            head.extend([name, ": ", value, "\r\n"]);
         }
-        Ok(request.body(Full::new(self.body))?)
+        let mut bytes = (head + "\r\n").into_bytes();
+        bytes.extend_from_slice(&self.body);
+        Ok(bytes)
     }
 }
 
-/// A response with its whole body.
-#[derive(Debug)]
-pub struct Answer {
-    pub status: u16,
-    pub headers: HeaderMap,
-    pub body: Vec<u8>,
-}
-
-/// An HTTP/1.1 connection. It needs no task: its bytes move while a caller awaits a method.
-pub struct Session<S: AsyncRead + AsyncWrite + Unpin> {
-    sender: SendRequest<Full<Bytes>>,
-    driver: Driver<S>,
-}
-
-/// hyper's future that reads and writes the socket. `None` after the connection has ended.
-type Driver<S> = Option<http1::Connection<Connection<S>, Full<Bytes>>>;
+/// An HTTP/1.1 connection, which carries one request at a time.
+pub struct Session<S>(BufReader<S>);
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
-    pub async fn open(connection: Connection<S>) -> Result<Self, Cause> {
-        let (sender, driver) =
-            Builder::new().title_case_headers(true).handshake(connection).await?;
-        Ok(Session { sender, driver: Some(driver) })
+    pub fn new(stream: S) -> Self {
+        Session(BufReader::with_capacity(RECEIVE_BYTES, stream))
     }
 
-    /// Sends a request and reads the whole response, whose body may have `bytes_max`. After an error, drop the session.
-    pub async fn send(
-        &mut self,
-        request: Request<Full<Bytes>>,
-        bytes_max: usize,
-    ) -> Result<Answer, Cause> {
-        let driving = async {
-            Self::drive(&mut self.driver).await;
-            // The response, or the error, can still be read after the connection has ended.
-            pending().await
-        };
-        let requesting = async {
-            self.sender.ready().await?;
-            let (head, mut frames) = self.sender.send_request(request).await?.into_parts();
-            let mut body = Vec::new();
-            while let Some(frame) = frames.frame().await {
-                body.extend_from_slice(&frame?.into_data().unwrap_or_default());
-                if body.len() > bytes_max {
-                    return Err(format!("the response is longer than {bytes_max} bytes").into());
-                }
-            }
-            Ok(Answer { status: head.status.as_u16(), headers: head.headers, body })
-        };
-        or(requesting, driving).await
+    /// Sends an encoded request and reads the response, whose body may have `bytes_max`. After an error, drop the session.
+    pub async fn send(&mut self, request: &[u8], bytes_max: usize) -> io::Result<Answer> {
+        let sent = self.write(request).await;
+        // Read even after a failed write: a server that refuses an upload may respond and close before the upload ends.
+        let answer = Answer::read(&mut self.0, bytes_max).await;
+        answer.map_err(|error| sent.err().unwrap_or(error))
     }
 
-    /// Waits between two requests until the server closes the connection.
+    async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_all(bytes).await?;
+        self.0.flush().await
+    }
+
+    /// Waits between two requests until the session is unusable: the server has closed it, or has sent bytes unasked.
     pub(super) async fn closed(&mut self) {
-        Self::drive(&mut self.driver).await;
+        self.0.fill_buf().await.ok();
     }
+}
 
-    async fn drive(driver: &mut Driver<S>) {
-        if let Some(running) = driver {
-            running.await.ok();
-        }
-        *driver = None;
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_or_a_header_cannot_add_a_line() {
+        let request = HttpRequest { body: "b".into(), ..HttpRequest::new("PUT", "/a") };
+        assert_eq!(
+            request.encode("h").unwrap(),
+            b"PUT /a HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\r\nb"
+        );
+        assert!(request.encode("h\r\nA: b").is_err());
+        assert!(HttpRequest::new("GET", "/a\r\nA:b").encode("h").is_err());
     }
 }

@@ -1,12 +1,12 @@
 //! Blocking HTTP/1.1 requests with [`urd_client::http1`], and the escapes of paths and forms.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::time::Duration;
 
-use urd_client::call::causes;
 use urd_client::connect::Connector;
-use urd_client::http1::{Agent, Cause, Limits};
+use urd_client::http1::{Agent, Limits};
 pub use urd_client::http1::{Answer, Error, HttpRequest, Timeouts};
+use urd_client::route::Cause;
 
 use crate::target::Target;
 use crate::tls::{ClientTls, first_cause};
@@ -35,22 +35,11 @@ pub fn send(
         let connector = Connector::new(target.server, encryption);
         Ok::<_, Cause>(Agent::start(connector, timeouts, Limits::NONE)?)
     };
-    let agent = start().map_err(|error| Error::NotSent(error.to_string().into()));
+    let agent = start().map_err(|error| Error::NotSent(io::Error::other(error.to_string())));
     agent.and_then(|agent| agent.send(request)).map_err(|error| match error {
-        Error::NotSent(cause) => Error::NotSent(first_cause(&*cause).into()),
-        Error::Broken(cause) => Error::Broken(why_broken(&*cause).into()),
+        Error::NotSent(cause) => Error::NotSent(io::Error::other(first_cause(&cause))),
+        Error::Broken(cause) => Error::Broken(io::Error::other(first_cause(&cause))),
     })
-}
-
-fn why_broken(error: &(dyn std::error::Error + 'static)) -> String {
-    match causes(error).last().and_then(|cause| cause.downcast_ref::<io::Error>()) {
-        // Errors of the socket and of TLS are `io::Error`s, and those of hyper's parser are not.
-        None => "not an HTTP/1.1 response".to_owned(),
-        Some(cause) if cause.kind() == ErrorKind::UnexpectedEof => {
-            "the response's end is missing".to_owned()
-        }
-        Some(_) => first_cause(error),
-    }
 }
 
 /// A path with percent-encoding.
@@ -106,7 +95,7 @@ mod tests {
         ] {
             let answer = get_from(response).unwrap();
             assert_eq!((answer.status, &answer.body[..]), (201, &b"abc"[..]), "{response}");
-            assert_eq!(answer.headers["x-index"], "7");
+            assert_eq!(answer.header("x-index"), Some("7"));
         }
     }
 

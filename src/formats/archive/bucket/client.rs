@@ -15,9 +15,8 @@ use rustls::{ClientConfig, RootCertStore};
 use rusty_s3::actions::{CreateMultipartUpload, ListObjectsV2};
 use rusty_s3::{Bucket, Credentials, S3Action};
 use urd_base::pem;
-use urd_client::call::causes;
-use urd_client::http1::{self, Agent, Answer, Cause, HttpRequest, Limits, Timeouts};
-use urd_client::route::route;
+use urd_client::http1::{Agent, Answer, HttpRequest, Limits, Timeouts};
+use urd_client::route::{Cause, route};
 
 use super::address::{Address, credentials, variable};
 use crate::archive::file::Error;
@@ -165,7 +164,7 @@ impl Client {
         let sign =
             |keys: &Credentials| call.sign(self.bucket.upload_part(Some(keys), &key, number, id));
         let response = self.send(&call, sign)?;
-        let tag = response.headers.get("etag").and_then(|tag| tag.to_str().ok());
+        let tag = response.header("etag");
         tag.map(str::to_owned).ok_or_else(|| self.unexpected(&call, &"it has no ETag"))
     }
 
@@ -219,17 +218,14 @@ impl Client {
         let mut headers = vec![("user-agent", "urd".to_owned())];
         headers.extend(call.header.clone());
         let body = Bytes::copy_from_slice(call.body);
-        let sent = self.agent.send(HttpRequest { method: call.method, path, headers, body });
-        sent.map_err(|(http1::Error::NotSent(cause) | http1::Error::Broken(cause))| cause)
+        Ok(self.agent.send(HttpRequest { method: call.method, path, headers, body })?)
     }
 
     fn attempt(&self, call: &Call<'_>, url: &str) -> Result<Answer, Failed> {
         let base = self.bucket.base_url().origin().ascii_serialization();
-        let answer = self.exchange(call, url).map_err(|error| {
-            let cause = causes(&*error).last().unwrap_or(&*error);
-            Failed::ForNow(format!("{base}: {cause}"))
-        })?;
-        let Answer { status, headers, body } = &answer;
+        let answer =
+            self.exchange(call, url).map_err(|it| Failed::ForNow(format!("{base}: {it}")))?;
+        let Answer { status, body, .. } = &answer;
         let status = StatusCode::from_u16(*status).unwrap_or(StatusCode::BAD_GATEWAY);
         // Look for an error in the body: S3 reports a failed completion of an upload with the status 200.
         let is_late_error = call.method == "POST" && element(body, "Error").is_some();
@@ -241,7 +237,7 @@ impl Client {
             "{base} responds {status}: {code} {}",
             element(body, "Message").unwrap_or_default()
         );
-        if let Some(region) = headers.get("x-amz-bucket-region").and_then(|it| it.to_str().ok())
+        if let Some(region) = answer.header("x-amz-bucket-region")
             && region != self.bucket.region()
         {
             reason += &format!("; the bucket's region is {region}");

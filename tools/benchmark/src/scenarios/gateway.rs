@@ -8,12 +8,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, ValueEnum};
 use std::cell::Cell;
+use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use urd_client::connect;
-use urd_client::http1::{Cause, HttpRequest, Session};
-use urd_client::tls::Stream;
+use urd_client::http1::{HttpRequest, Session};
 use urd_tools::grpc::transport::Address;
 use urd_tools::runtime::TcpStream;
 
@@ -74,26 +73,26 @@ impl Gateway {
             async { TcpStream::connect(address).await.map_err(|error| error.to_string()) };
         let stream = within(self.timeout, "a connection for each client", connected).await?;
         stream.set_nodelay(true).map_err(|error| error.to_string())?;
-        let session = Session::open(connect::Connection(Stream::Plain(stream))).await;
-        let session = Box::new(session.map_err(|error| error.to_string())?);
+        let session = Session::new(stream);
         Ok(Connection { session: Cell::new(Some(session)), sent: Cell::new(client.number) })
     }
 }
 
 struct Connection {
     /// The idle session. `None` while a request is open, and after a failed one.
-    session: Cell<Option<Box<Session<TcpStream>>>>,
+    session: Cell<Option<Session<TcpStream>>>,
     /// The number of the next request.
     sent: Cell<u64>,
 }
 
 impl Connection {
-    async fn ask(&self, request: HttpRequest) -> Result<Instant, Cause> {
-        let mut session = self.session.take().ok_or("the connection was lost")?;
-        let answer = session.send(request.build("benchmark")?, usize::MAX).await?;
+    async fn ask(&self, request: HttpRequest) -> io::Result<Instant> {
+        let mut session =
+            self.session.take().ok_or_else(|| io::Error::other("the connection was lost"))?;
+        let answer = session.send(&request.encode("benchmark")?, usize::MAX).await?;
         if answer.status != 200 {
             let body = String::from_utf8_lossy(&answer.body);
-            return Err(format!("HTTP/1.1 {}: {body}", answer.status).into());
+            return Err(io::Error::other(format!("HTTP/1.1 {}: {body}", answer.status)));
         }
         self.session.set(Some(session));
         Ok(Instant::now())

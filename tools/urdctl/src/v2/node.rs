@@ -59,8 +59,8 @@ impl Response {
         let mut response = response.map_err(|_| {
             Failure::with_code(4, " client: the response is not about keys; is this etcd's v2 API?")
         })?;
-        let index = answer.headers.get("X-Etcd-Index");
-        response.index = index.and_then(|index| index.to_str().ok()?.parse().ok()).unwrap_or(0);
+        let index = answer.header("X-Etcd-Index");
+        response.index = index.and_then(|index| index.parse().ok()).unwrap_or(0);
         Ok(response)
     }
 

@@ -13,6 +13,7 @@
 //! | `batch` | an entry of the raft log | no panic; two stores that apply it are equal |
 //! | `v2` | requests to the v2 API over HTTP/1.1 | no panic; responses are HTTP and JSON; the store is consistent |
 //! | `gateway` | requests to the JSON gateway | no panic; responses are JSON; the store is consistent |
+//! | `response` | a response to the HTTP/1.1 client | no panic; the result does not depend on how the bytes are split |
 //! | `etcd` | the log and the `.snap` file of an etcd member | no panic; the store that imports them is consistent |
 //! | `certificate` | a client's certificate, or the extensions of a signed chain | the client's names, or an error |
 //! | `config` | flags, variables and a configuration file | a valid configuration, or an error |
@@ -45,6 +46,7 @@ mod node;
 mod outcome;
 mod peer;
 mod protobuf;
+mod response;
 pub mod run;
 mod samples;
 mod state;
@@ -60,7 +62,7 @@ pub use target::Target;
 type Make = fn() -> Box<dyn Target>;
 
 /// The targets by name. Creating one can take a while, because it prepares the data that inputs change.
-const TARGETS: [(&str, Make); 14] = [
+const TARGETS: [(&str, Make); 15] = [
     ("http2", || Box::new(http2::Http2)),
     ("grpc", || Box::new(grpc::Grpc)),
     ("peer", || Box::new(peer::Peer::new())),
@@ -72,6 +74,7 @@ const TARGETS: [(&str, Make); 14] = [
     ("batch", || Box::new(batch::BatchTarget)),
     ("v2", || Box::new(v2::V2::new())),
     ("gateway", || Box::new(gateway::Gateway)),
+    ("response", || Box::new(response::Responses)),
     ("etcd", || Box::new(etcd::target())),
     ("certificate", || Box::new(certificate::Certificates::new())),
     ("config", || Box::new(config::ConfigTarget)),

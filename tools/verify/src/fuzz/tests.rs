@@ -156,6 +156,11 @@ fn v2_target_runs() {
 }
 
 #[test]
+fn response_target_runs() {
+    check("response", 3000);
+}
+
+#[test]
 fn certificate_target_runs() {
     check("certificate", 500);
 }

@@ -30,10 +30,10 @@ pub(crate) fn get(endpoint: &str, path: &str) -> std::io::Result<Answer> {
     let timeouts = Timeouts { connect: super::READY_TIMEOUT, response: super::READY_TIMEOUT };
     let sent =
         http::send(endpoint, &ClientTls::none(HTTP_1), HttpRequest::new("GET", path), timeouts);
-    let http::Answer { status, headers, body } = sent.map_err(std::io::Error::other)?;
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let headers = headers.iter().map(|(name, value)| (name.to_string(), text(value.as_bytes())));
-    Ok(Answer { status, headers: headers.collect(), body: text(&body) })
+    let answer = sent.map_err(std::io::Error::other)?;
+    let headers = answer.headers().map(|(name, value)| (name.to_lowercase(), value.to_owned()));
+    let body = String::from_utf8_lossy(&answer.body).into_owned();
+    Ok(Answer { status: answer.status, headers: headers.collect(), body })
 }
 
 /// A request without a body on its own connection.
