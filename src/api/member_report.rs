@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use prost::Message;
 use urd_base::ids::MemberId;
 
-/// A member's state for the others. Protobuf, so later versions can add fields. Zero may mean that the version lacks the field.
+/// The status that a member reports to its peers. A field is zero if the sender's release does not have it yet.
 #[derive(Clone, PartialEq, Message)]
 pub struct MemberReport {
     /// Newest committed entry that the member knows.

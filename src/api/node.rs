@@ -171,8 +171,8 @@ pub trait Serve<N>: Fn(&Rc<N>, Call) + 'static {}
 
 impl<N, F: Fn(&Rc<N>, Call) + 'static> Serve<N> for F {}
 
-/// Waits for a turn to do the next slice of a large read. A read that builds its response as a whole holds memory while it
-/// waits, so it fails after the time that a request may take.
+/// Waits until the fair scheduler lets a large read do its next step. Fails after the request timeout, because a read that builds
+/// its whole response holds memory while it waits.
 pub async fn next_turn<N: Tasks>(node: &N, share: &Share) -> Result<(), Unavailable> {
     let state = node.state();
     let timeout =

@@ -9,7 +9,7 @@ pub const INTERVAL: Duration = Duration::from_secs(10);
 /// Samples that are kept: those of one hour.
 const SAMPLES_MAX: usize = 360;
 
-/// The load in the interval since the previous sample.
+/// Request rates and put latencies in the interval since the previous sample.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sample {
     /// End of the interval, in milliseconds of Unix time.

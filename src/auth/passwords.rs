@@ -58,8 +58,8 @@ impl Passwords {
         self.keys.each_ref().map(|key| key.hash_one(password))
     }
 
-    /// Whether this is the password of a user with this bcrypt hash. Calls `compare`, unless the password is known or
-    /// is being compared. `now` is in seconds. `None` if too many passwords wait.
+    /// Checks a password against a user's bcrypt hash. Calls `compare`, unless the password is cached or is being compared
+    /// already. `now` is in seconds. `None` if the queue for the bcrypt thread is full.
     pub async fn verify<F: Future<Output = bool>>(
         &self,
         user: &str,

@@ -67,7 +67,7 @@ const SECTIONS: &[(&str, &str)] = &[
     ("discovery-config.client.secure.cacert", "discovery-cacert"),
     ("discovery-config.client.auth.username", "discovery-user"),
     ("discovery-config.client.auth.password", "discovery-password"),
-    // The key of etcd 3.5 and 3.6, with one more dash than the flag.
+    // etcd 3.5 and 3.6 spell this key with `catch-up`, and its flag with `catchup`.
     ("experimental-snapshot-catch-up-entries", "experimental-snapshot-catchup-entries"),
 ];
 

@@ -90,7 +90,7 @@ impl Memory {
     }
 
     /// Whether large reads must pause until clients have read responses. Unsent responses may always use a quarter of the budget,
-    /// however much running calls hold: a paused call could never end and free its memory.
+    /// however much running calls hold. Otherwise those calls would pause forever, and never free their memory.
     pub fn is_exhausted(&self) -> bool {
         let (used, budget) = (self.used(), self.budget());
         used >= budget && used.saturating_sub(self.in_calls.load(Relaxed)) >= budget / 4

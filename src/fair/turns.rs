@@ -86,8 +86,8 @@ impl Turns {
         granted.await.ok();
     }
 
-    /// Waits until the task may encode the next part of a response. Returns the size of the part: `bytes`, or less if other
-    /// tasks wait. If none does, a turn is for several parts, since to wait costs as much as to encode 100 KB.
+    /// Waits until the task may encode the next part of a response. Returns the part's size: `bytes`, or less if other tasks
+    /// wait. If none waits, one turn covers several parts, since queuing for a turn costs as much as encoding 100 KB.
     pub async fn next_part(&self, share: &Share, credit: &mut Credit, bytes: usize) -> usize {
         let is_shared = || !self.waiting.borrow().is_empty() || self.memory.is_exhausted();
         if credit.0 < bytes || is_shared() {

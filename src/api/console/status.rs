@@ -158,7 +158,7 @@ fn busiest<N: State>(node: &N) -> Value {
     })
 }
 
-/// The metrics without comments and without the counters of calls that never came: a tenth of the text.
+/// The text of `/metrics` without its comments and its `grpc_` series of value 0, which leaves about a tenth.
 fn brief(metrics: &str) -> String {
     let is_shown =
         |line: &&str| !(line.starts_with('#') || line.starts_with("grpc_") && line.ends_with(" 0"));

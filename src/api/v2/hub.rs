@@ -75,7 +75,7 @@ impl Hub {
         self.watches.len()
     }
 
-    /// Adds a watch from index `since` on that has read the history up to `seen`. Returns its key.
+    /// Registers a watch for events from index `since` on, and returns its id. The watch has read the history up to `seen`.
     pub(super) fn enter(
         &mut self,
         interest: Interest,
@@ -99,7 +99,6 @@ impl Hub {
         key
     }
 
-    /// Removes a watch.
     pub(super) fn leave(&mut self, key: usize) {
         let watch = self.watches.remove(key);
         let path = watch.interest.path.as_str();

@@ -127,7 +127,7 @@ pub(super) fn admit<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     }
     let waiting = Rc::clone(node);
     node.spawn(async move {
-        // The token is unknown, but may be new. After a linearizable read, this shard has all tokens assigned before.
+        // The token may be new. The log shard sends new tokens before it answers a linearizable read, so check again after one.
         if let Err(unavailable) = linearizable(&waiting).await {
             return call.reply.fail(unavailable.into());
         }
@@ -172,7 +172,7 @@ fn go_on<N: Node>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof, serve:
     call.reply.fail(status);
 }
 
-/// Whether a write is so large that a caller without credentials is rejected at once, before the write reaches the raft log.
+/// Whether a write is costly to decode or to log. Without a user it is rejected early, as the store would reject it anyway.
 fn is_costly(call: &Call) -> bool {
     matches!(call.method, Method::Put | Method::DeleteRange | Method::Txn)
         && (call.message.len() > limits::GUEST_WRITE_BYTES_MAX

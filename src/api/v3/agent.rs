@@ -233,7 +233,7 @@ impl Drop for Answering {
 
 impl Respond for Answering {
     fn under_way(&self) -> usize {
-        // Report one request in flight, so that no inner call is refused for overload: that could leave a lock's key behind.
+        // Inner calls are made one at a time. Reporting 1 avoids a refusal for overload, which could leave a lock's key behind.
         1
     }
 

@@ -112,7 +112,7 @@ async fn read<N: Log>(
             let roles = auth.roles().map(|role| role.name().to_string()).collect();
             Encoded::new(&AuthRoleListResponse { header, roles })
         }
-        // `AuthStatus` needs no user.
+        // The remaining method is `AuthStatus`, which needs no permission check.
         _ => Encoded::new(&AuthStatusResponse {
             header,
             enabled: auth.is_enabled(),

@@ -30,7 +30,8 @@ const UNCOUNTED_ITEMS_MAX: usize = 16;
 // A transaction that is nested too deeply must have enough items to reach `count_txn`, which rejects it.
 const _: () = assert!(LIGHT_REQUEST_ITEMS_MAX <= txn::DEPTH_MAX);
 
-/// Reserves memory to decode a call's request. Fails the call, and returns `None`, if it has too many operations or URLs.
+/// Reserves memory to decode a transaction. Fails the call, and returns `None`, if the memory budget is used up, or if the
+/// request has too many operations or URLs, nests too deeply, or is large and malformed.
 pub fn admit<N: State>(node: &N, mut call: Call) -> Option<Call> {
     let state = node.state();
     let items = match call.method {
@@ -58,7 +59,7 @@ pub fn admit<N: State>(node: &N, mut call: Call) -> Option<Call> {
     }
 }
 
-/// Counts the operations and compares of an encoded transaction. Fails if they exceed `ops_max`, or nest too deeply.
+/// Counts all operations and compares of an encoded transaction. Fails if it breaks `--max-txn-ops` or nests too deeply.
 fn count_txn(message: &[u8], ops_max: usize) -> Result<usize, Status> {
     let census = Census::of_request(message);
     let census = census.ok_or_else(|| malformed("a field of the transaction is malformed"))?;

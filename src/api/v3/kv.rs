@@ -244,7 +244,7 @@ impl<N: Upkeep> Observer for LargeRange<N> {
     }
 }
 
-/// Queues for a second step of a range's scan. Sends the response whole if that step completes it, and in parts if not.
+/// Waits for the fair scheduler, and scans more of a range. Sends the response whole if it is then complete, and in parts if not.
 fn read_on_in_turn<N: Tasks>(
     node: &Rc<N>,
     published: Arc<Published>,

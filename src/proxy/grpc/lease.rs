@@ -27,7 +27,7 @@ use crate::rpc::{Code, Method, ReplyStream, Status};
 const UNDER_WAY_MAX: usize = 1024;
 /// Pause before a broken stream to the cluster is opened again.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How long clients wait for an unavailable cluster.
+/// How long keep-alive requests wait for an unavailable cluster before they fail.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 pub(super) async fn keep_alive(

@@ -16,7 +16,7 @@ use crate::system::service_manager::ServiceManager;
 use crate::system::stop::{POLL_INTERVAL, Stop};
 use crate::system::{SystemError, cpus, resources};
 
-/// The state of the client connections that the proxy's service can read.
+/// The shutdown signal and the call counters that the proxy's listeners share with its service.
 pub struct Front {
     /// True once the service has to end its streams.
     pub is_draining: watch::Receiver<bool>,

@@ -107,7 +107,7 @@ async fn enable<N: Log>(node: &Rc<N>, method: &Method) -> Outcome {
                 return Err(conflict("No root user available, please create one"));
             }
             if find_role(node, GUEST).await?.is_none() {
-                // If v3's users have protected the v2 API so far, guests get no permissions. etcd's default would give them all.
+                // If the v2 API has needed v3's root so far, guests get no permissions: etcd's default role would open all keys.
                 let guest = match guard::is_guarded(&node.state().limits, &view) {
                     true => Role::guest_without_permissions(),
                     false => Role::guest(),

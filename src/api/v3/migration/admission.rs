@@ -20,7 +20,7 @@ use crate::rpc::encoded::Encoded;
 use crate::rpc::method::Method;
 use crate::rpc::status::{AUTH_NOT_ENABLED, Code, Status};
 
-/// Whether a migration has not copied etcd's users yet, so that this member cannot know whether callers need credentials.
+/// Whether callers may need credentials although authentication is disabled here: a migration has not copied etcd's users yet.
 #[inline]
 pub(in crate::api) fn is_closed<N: State>(node: &N) -> bool {
     let migration = &node.state().migration;

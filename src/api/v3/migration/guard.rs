@@ -16,7 +16,8 @@ const INTERVAL: Duration = Duration::from_secs(3);
 /// Time after which the leader undoes an unfinished switch from etcd. The member that runs the switch times out earlier.
 const PATIENCE: Duration = SWITCH_TIMEOUT.saturating_add(Duration::from_secs(3));
 
-/// The leader's task that undoes abandoned switches from etcd, and keeps etcd read-only after a finished one.
+/// Undoes abandoned switches from etcd, and keeps etcd read-only after a finished one. Runs on each member until the migration
+/// has ended and etcd's leases are released. Only the leader acts.
 pub async fn guard<N: Log>(node: Rc<N>) {
     let Some(client) = node.state().migration.client().cloned() else { return };
     let mut has_warned = false;

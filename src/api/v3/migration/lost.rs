@@ -44,7 +44,7 @@ pub(super) async fn finish<N: Log>(
     Ok(FinishResponse { raised_revision: raised, ..response })
 }
 
-/// The last revision of the source that this cluster has. Fails if the cluster cannot take writes from that revision on.
+/// The last revision copied from etcd. Fails without a migration, with an incomplete copy, or with too old a cluster version.
 async fn copied_revision<N: Log>(node: &Rc<N>) -> Result<i64, Status> {
     linearizable(node).await?;
     if let Some(reason) = why_incomplete(&**node) {
@@ -60,7 +60,7 @@ async fn copied_revision<N: Log>(node: &Rc<N>) -> Result<i64, Status> {
     Ok(revision)
 }
 
-/// Why the source cannot be reached. Fails if the source serves a read, or refuses it.
+/// Verifies that the migration's source is unreachable, and returns the reason. Fails if the source serves or refuses a read.
 async fn ask_source<N: Log>(node: &Rc<N>) -> Result<String, Status> {
     let Some(client) = node.state().migration.client() else { return Ok(NO_CLIENT.to_owned()) };
     match within(&**node, newest(client, ASK_TIMEOUT)).await {

@@ -335,7 +335,7 @@ async fn members_of_etcd(client: &Client) -> Result<String, String> {
     if is_alone { Err(text) } else { Ok(text) }
 }
 
-/// Whether the cluster version can keep migrated leases from expiring, and disarm a `NOSPACE` alarm that it raised at etcd.
+/// Whether all members can keep migrated leases from expiring, and can disarm the `NOSPACE` alarm that a switch raises at etcd.
 fn can_hold<N: State>(node: &N) -> bool {
     node.published().view.members().version().has(Feature::MigrationHold)
 }

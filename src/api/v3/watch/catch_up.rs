@@ -20,8 +20,8 @@ const STEP_WORK: usize = 256;
 /// A watcher that still lags after a read of the history counts as this many watchers against `STEP_WORK`.
 const LONG_READ_WORK: usize = 32;
 
-/// Reads the events of whole revisions for one watcher. Returns them and the next revision, which is the first of `revisions` if
-/// that one is too large.
+/// Reads the events of whole revisions for one watcher. Returns them and the next revision to read. If the first revision is too
+/// large to encode at once, returns no events and `revisions.start`.
 fn read(
     view: &View,
     revisions: std::ops::Range<Revision>,

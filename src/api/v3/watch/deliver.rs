@@ -20,7 +20,8 @@ use super::hub::Hub;
 use super::sizes::STEP_BYTES;
 use super::stream::Progress;
 
-/// Bytes of events that a watcher group may always encode, so that a large revision does not unsync all single-key watchers.
+/// Bytes that a watcher group may encode even if the shared budget is used up. Otherwise each single-key watcher would fall
+/// behind at a large revision, and scan it separately.
 const GROUP_BYTES_MIN: usize = 1024;
 /// Most watchers for which events are queued before the shard does other work.
 const STEP_WATCHERS: usize = 1024;
@@ -204,7 +205,8 @@ impl Hub {
         true
     }
 
-    /// Queues events for synced watchers of one stream. With no events, or a full outbox, the watchers fall behind to `begin`.
+    /// Queues events for synced watchers of one stream. If `events` is `None` (too large) or the stream's queue is full, the
+    /// watchers catch up from the history instead, from revision `begin`.
     fn queue(&mut self, members: &[Member], events: Option<&EncodedEvents>, begin: Revision) {
         let Some(first) = members.first() else { return };
         let events = events.filter(|_| !self.is_full(first.stream));

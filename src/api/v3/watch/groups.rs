@@ -167,7 +167,7 @@ impl Groups {
     }
 
     fn find_prefixes(&self, key: &[u8], found: &mut Vec<u32>) {
-        // The longest prefix of `key` that may still be found.
+        // The search goes from long prefixes of `key` to short ones. `longest` is the longest one not ruled out yet.
         let mut longest = key;
         while let Some((prefix, groups)) =
             self.prefixes.range::<[u8], _>((Unbounded, Included(longest))).next_back()

@@ -171,7 +171,7 @@ impl Hub {
         !self.streams[stream].outbox.is_empty()
     }
 
-    /// Whether the outbox is so full that the stream must not take requests.
+    /// Whether so many responses are queued for the stream that it must not take requests.
     pub fn is_full(&self, stream: usize) -> bool {
         self.streams[stream].outbox.bytes() > self.outbox_bytes_max.min(self.sizes().outbox)
     }
@@ -287,7 +287,8 @@ impl Hub {
         }
     }
 
-    /// Answers a progress request, if the stream has watchers and all are synced. The response waits for events not yet queued.
+    /// Answers a progress request, if the stream has watchers and none of them lags or starts at a future revision. If some
+    /// events are not queued yet, the response is sent after them.
     pub fn progress(&mut self, stream: usize) {
         let watching = &mut self.streams[stream];
         if !self.is_current {
@@ -404,7 +405,7 @@ impl Hub {
         }
     }
 
-    /// Sets a watcher's next revision, and accordingly files the watcher as lagging, synced or waiting.
+    /// Sets a watcher's next revision, and moves the watcher to the matching set: lagging, synced or waiting.
     pub(super) fn go_on_at(&mut self, member: Member, next: Revision) {
         self.displace(member);
         if let Some(watcher) = self.streams[member.stream].watchers.get_mut(&member.id) {

@@ -21,7 +21,7 @@ use super::range::{Options, Range};
 use super::sizes::STEP_BYTES;
 use crate::fair::{Level, Memory, counted};
 
-/// Smallest part in which a large response is sent. Under memory pressure, each part encodes a split event anew.
+/// Smallest size requested for a part of a response: under memory pressure, an event is encoded anew for each part it spans.
 const PART_BYTES_MIN: usize = 64 * 1024;
 
 /// The events of one revision for one watcher, which are too large to be encoded at once, and are sent in parts.

@@ -23,7 +23,7 @@ const FRAMES_BYTES: usize = 32 * 1024;
 const WATCH_ID_FIELD: u32 = 2;
 /// Estimated size of a watch response without its events, for reserving buffer space.
 const HEAD_BYTES: usize = 48;
-/// The cost of a queued large revision: so high that it fills any outbox.
+/// Bytes that a queued large revision counts as: above any queue limit, so that the stream counts as full.
 const LARGE_COST_BYTES: usize = 1 << 30;
 
 /// The next messages of a stream.

@@ -33,7 +33,7 @@ impl Owner {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// The watcher is up to date, and gets new events as the shard reads them.
+    /// The watcher has all events that the shard has read, or gets them in the running delivery.
     Synced,
     /// The watcher catches up from the history.
     Behind,
@@ -70,8 +70,8 @@ pub(super) struct Watcher {
 const _: () = assert!(size_of::<Watcher>() == 24);
 
 impl Watcher {
-    /// Whether the watcher has been sent everything up to `newest`. A watcher that starts later has no progress: its
-    /// client would resume from that revision, which is too early.
+    /// Whether the watcher has been sent everything up to `newest`. False if it starts at a future revision: after a progress
+    /// notification, its client would resume from `newest`, which is too early.
     pub(super) fn has_progress(&self, newest: Revision) -> bool {
         self.state == State::Synced && !(self.is_early && self.next > newest)
     }

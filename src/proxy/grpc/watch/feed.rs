@@ -137,7 +137,7 @@ pub(super) struct Feed {
     pub(super) begin: Option<i64>,
     /// The first revision whose events have not arrived yet.
     pub(super) next: i64,
-    /// Whether the cluster has confirmed the feed at least once.
+    /// Whether the cluster has confirmed the creation of this shared watch at least once.
     pub(super) is_confirmed: bool,
     /// The feed has caught up once it has the events of this revision: the cluster's revision when the feed was confirmed or
     /// paused, or the feed's start revision if that is later.

@@ -124,7 +124,8 @@ impl Hub {
         self.merge(place);
     }
 
-    /// Cancels the watchers of a shared watch that has ended or was refused. Those that a compaction spares move to another.
+    /// Cancels the watchers of a shared watch that has ended or was refused. After a compaction, watchers that need no compacted
+    /// revision move to another shared watch instead.
     fn fail(&mut self, place: usize, response: &WatchResponse) {
         let feed = &mut self.feeds[place];
         // Mark the ended watch so that no watcher joins it, and no cancel request is sent for it.
@@ -137,7 +138,7 @@ impl Hub {
         for key in keys {
             let watcher = &self.watchers[key];
             if compacted > 0 && watcher.next >= compacted {
-                // The compaction has spared the events that this watcher needs, so move it to another shared watch.
+                // This watcher needs no compacted revision, so move it to another shared watch.
                 self.detach(key);
                 self.join(key, topic.clone());
                 continue;
@@ -229,7 +230,7 @@ impl Hub {
         }
     }
 
-    /// Merges two shared watches of the same keys, as soon as one has all events that the other's watchers need.
+    /// Merges two shared watches with the same keys, options and user, once one has all events that the other's watchers need.
     fn merge(&mut self, place: usize) {
         let Some(feeds) = self.feeds.get(place).and_then(|feed| self.topics.get(&feed.topic))
         else {
