@@ -89,8 +89,8 @@ impl Reader {
     }
 }
 
-/// Checks that each entry's `was_live` equals `is_live` of its key's next older entry. `accepts` gets each entry, whether it is
-/// its key's newest, and the next older one.
+/// Checks that each entry's `was_live` equals `is_live` of the same key's previous change. `accepts` gets each entry, whether it
+/// is the newest of its key, and that previous change.
 fn chains<'a>(
     index: &'a Index,
     mut accepts: impl FnMut(Entry<'a>, bool, Option<Entry<'a>>) -> bool,

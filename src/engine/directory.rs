@@ -20,7 +20,7 @@ pub const CHECKPOINT_FILE: &str = "checkpoint";
 /// Bytes of a new file that are written and flushed at a time, which bounds the delay of a log write. The page cache can keep an
 /// aligned write of this size as one huge page, which spares a look-up most of its TLB misses.
 const PIECE_BYTES: usize = if cfg!(test) { PAGE_BYTES } else { 2 << 20 };
-/// Steps of writing a file between two checks whether the job is canceled. So many steps read about 32 MiB.
+/// Steps of writing a file between two checks for cancellation. Together they read about 32 MiB.
 const STEPS_AT_ONCE: usize = if cfg!(test) { 2 } else { 512 };
 
 #[derive(Debug, Error)]
@@ -68,7 +68,7 @@ pub(crate) fn file_number(name: &str) -> Option<u64> {
     parse(name).map(|(_, number)| number)
 }
 
-/// Whether the checkpoint file has the B-tree format of earlier releases, which [`open`](crate::open()) does not read.
+/// Whether the checkpoint file has the B+tree format of earlier releases, which [`open`](crate::open()) does not read.
 pub async fn is_tree<D: ReadDisk>(disk: &D) -> Result<bool, Failure> {
     let io = Failure::of(disk, "read", CHECKPOINT_FILE);
     let listed = disk.list().await.map_err(&io)?;
@@ -221,7 +221,7 @@ async fn fill<D: Disk>(
     Ok(output)
 }
 
-/// Writes a manifest under a temporary name, and syncs both the file and the directory.
+/// Writes a manifest under a temporary name, and syncs it. Also syncs the directory, so that the listed files survive a crash.
 pub(crate) async fn write_draft<D: Disk>(
     disk: &D,
     name: &str,

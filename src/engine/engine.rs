@@ -79,8 +79,8 @@ impl Engine {
         (InsertionPoint { position, previous, after }, entry)
     }
 
-    /// Adds a version of the key of `place`. `id` must be after all changes, and after the compacted revision. The index gets a
-    /// copy of `head`, which should be short.
+    /// Adds a version of `key`. `place` comes from [`Engine::place`]. `id` must be after all changes, and after the compacted
+    /// revision. `head` is the version's metadata. The index gets a copy of it, so it should be short.
     #[inline]
     pub fn put(
         &mut self,

@@ -71,7 +71,7 @@ impl Map {
         state & 1 != 0
     }
 
-    /// Advice is only a hint, so errors are ignored.
+    /// Calls `madvise` for a byte range. Errors are ignored, because the advice is only a hint.
     pub(crate) fn advise(&self, advice: Advice, range: Range<usize>) {
         if let Some(map) = &self.map {
             let end = range.end.min(map.len());

@@ -8,7 +8,7 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-/// Takes numbers from the beginning of some bytes. `None` means that they end too early, or that a number is too large.
+/// Decodes numbers from the front of a byte slice. Its methods return `None` if the slice is too short, or a number too large.
 pub(crate) struct Input<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Input<'a> {

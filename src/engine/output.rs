@@ -7,7 +7,7 @@ use crate::cpu::give_way;
 use crate::history::{Part, Rewrite, Segment};
 use crate::run::{Merge, Run};
 
-/// Bytes that a job reads before it yields the CPU, which takes about 300 us.
+/// Bytes that a job reads before it yields the CPU. Reading them takes about 300 us.
 const STEP_BYTES: usize = 64 << 10;
 
 /// The kinds of data files, in the order in which the manifest lists them.

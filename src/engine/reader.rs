@@ -16,7 +16,6 @@ use crate::run::{Entry, Residence, RunCursor, descend};
 /// Approximate size of a table record without its key and value.
 pub(crate) const RECORD_BYTES: u64 = 12;
 
-/// The sizes of an engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
     /// Bytes of the files and of the data in memory. At least `bytes_in_use`.
@@ -102,7 +101,8 @@ impl Reader {
         Keys::before(&self.keys, end, until)
     }
 
-    /// The uncompacted changes of the keys from `from` on, sorted by key, the newest first. Unpublished changes may be missing.
+    /// The changes that no compaction has removed, sorted by key from `from` on, the newest first. Unpublished ones may be
+    /// missing.
     pub fn versions(&self, from: &[u8]) -> impl Iterator<Item = Entry<'_>> {
         let (compacted_before, mut folded_key) = (self.history.compacted_before, None);
         merged(&self.keys, from).filter(move |entry| {
@@ -171,7 +171,8 @@ impl Reader {
 
 /// Prefetching and advice to the kernel, which change only the speed of reads.
 impl Reader {
-    /// Prefetches the records of `ids` into the CPU's cache, or from the disk if the kernel's read-ahead is turned off.
+    /// Prefetches the first bytes of the records `ids` into the CPU's cache. If the kernel's read-ahead is turned off, requests
+    /// the records from the disk instead.
     pub fn prefetch_changes(&self, ids: impl Iterator<Item = ChangeId> + Clone) {
         ids.clone().for_each(|id| self.history.load_slot(id));
         let is_scattered = self.expects_scattered_reads();

@@ -31,7 +31,6 @@ pub struct Wanted {
     pub merges: bool,
 }
 
-/// The effect of a job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Finished {
     /// The number of changes that a compaction has removed.
@@ -111,7 +110,8 @@ fn can_shrink(runs: &[Arc<Run>], folded: u64) -> bool {
 }
 
 impl Engine {
-    /// The next job that can begin now. Do not call it in the middle of a transaction: a checkpoint includes all changes so far.
+    /// The next job that can begin now. A checkpoint includes all changes so far, so do not call this between changes that must
+    /// become durable together, such as those of one raft entry.
     pub fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
         let compaction =
             wanted.compacted.filter(|target| *target >= self.data.history.compacted_before);

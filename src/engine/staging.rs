@@ -13,7 +13,7 @@ use crate::reader::Reader;
 use crate::schedule::Wanted;
 
 pub(crate) const INCOMING_FILE: &str = "checkpoint.staged";
-/// The bits of a file number from this one up are its generation. Staged files get a new generation, so their names are unused.
+/// A file's generation is its number shifted right by this many bits. Staged files get a new one, so no file names collide.
 const GENERATION_SHIFT: u32 = 40;
 
 pub(crate) struct Staging<D: Disk> {

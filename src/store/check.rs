@@ -176,7 +176,7 @@ impl Check<'_> {
         }
     }
 
-    /// Checks that the table `attached` has as many records as there are live keys with a lease.
+    /// Checks that the table `attached` has no extra records. A count suffices: [`Check::attached`] found the expected ones.
     fn attachments(&mut self) {
         let records = self.view.snapshot().cursor_at(keys::ATTACHED_BEGIN);
         let attached = records.map_while(|(key, _)| keys::attached_key(key)).count() as u64;

@@ -503,7 +503,7 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// Whether the entry was written by a newer release, rather than damaged.
+    /// Whether a newer release wrote the entry. An unknown format or request is not damage, since the entry's checksum was right.
     pub fn is_newer(&self) -> bool {
         matches!(
             self,

@@ -65,8 +65,8 @@ pub(super) struct Drafting {
 }
 
 impl Drafting {
-    /// Schedules a transaction's range to be read later, and returns its response without key-values. `newest` is the last
-    /// change.
+    /// Schedules a range that has passed its checks to be read later, and returns its response without key-values. `newest` is
+    /// the last change before the range.
     pub(super) fn range(
         &mut self,
         request: &RangeRequest,

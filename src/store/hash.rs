@@ -53,7 +53,7 @@ pub struct HashScan {
     revision: Revision,
     /// The compacted revision. Up to it, superseded changes and tombstones are not hashed, whether removed yet or not.
     compacted: Revision,
-    /// The superseded changes up to the compacted revision, which the hash skips. `None` until `find_kept` has finished.
+    /// The changes up to `compacted` that the hash skips as superseded. `None` until `find_kept` has finished.
     replaced: Option<Replaced>,
     /// Searches for any key that is live at `revision`. Without one, etcd hashes all changes that the compaction keeps.
     search: Walk,

@@ -78,7 +78,7 @@ pub enum LeaseChange {
     Released {
         id: LeaseId,
     },
-    /// All leases that were kept alive after a migration may expire again. etcd may have renewed them until now.
+    /// The leases that were kept alive after a migration may now expire. etcd may have renewed them until now.
     HoldEnded,
 }
 

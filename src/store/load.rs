@@ -113,7 +113,7 @@ impl Contents {
     }
 
     /// Builds the store in an empty engine. `changes` returns all changes in the order of revisions, and is called twice.
-    /// `relieve` is called after each change, to write what the engine has in memory.
+    /// `relieve` is called after each change, so that the caller can write a checkpoint to free memory.
     pub fn build<'a, E, I: Iterator<Item = Result<Change<'a>, E>>>(
         self,
         position: &Position,

@@ -23,7 +23,7 @@ use super::value::Value;
 use super::walk::{Bounds, newest, walk_newest};
 use super::work::{self, spend};
 
-/// Work budget for one batch of a range deletion, which collects up to 1024 keys and then deletes them.
+/// Work budget for one batch of a range deletion or a lease revocation, which collects up to 1024 keys and then deletes them.
 const ROUND_WORK: usize = 1024 * work::DELETED_KEY;
 
 /// Buffers for encoding table keys and the metadata of versions, reused by all requests.

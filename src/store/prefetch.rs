@@ -50,7 +50,7 @@ impl LookUp {
     }
 }
 
-/// Reads about `budget` bytes of the pages that applying `command` needs, except those that its [`LookUp`] has read.
+/// Reads about `budget` bytes of the pages that applying `command` needs. Assumes that its [`LookUp`] is done separately.
 pub fn prefetch(view: &View, command: &Command, budget: usize) {
     Prefetch { view, budget }.command(command);
 }

@@ -154,7 +154,7 @@ impl Store {
         assert!(is_published, "invariant: a checkpoint has whole entries, and their position");
     }
 
-    /// Takes over the result of a background job. [`Engine::finish`] lists the errors.
+    /// Installs the result of a background job. [`Engine::finish`] lists the errors.
     pub fn finish_job(&mut self, done: Done) -> Result<Finished, Failure> {
         let finished = self.engine.finish(done);
         self.state.meta.finished_compaction = removed_until(&self.engine);

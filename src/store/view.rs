@@ -86,7 +86,7 @@ impl View {
         self.0.state.hold
     }
 
-    /// Exports the state for a follower that lags.
+    /// Exports the view as a snapshot for a lagging member.
     pub fn export(&self) -> Export {
         Export::new(&self.0.snapshot)
     }
@@ -145,7 +145,7 @@ impl View {
         self.0.state.meta.term
     }
 
-    /// Tells the kernel whether reads are scattered over the files, so that read-ahead does not help.
+    /// Turns the kernel's read-ahead for the store's files off (`true`, for random reads) or on.
     pub fn expect_scattered_reads(&self, scattered: bool) {
         self.0.snapshot.expect_scattered_reads(scattered);
     }

@@ -111,7 +111,7 @@ pub struct EventField<'a> {
 }
 
 impl EventField<'_> {
-    /// Calls `show` with the watch event of `change`, without copying its values as [`event`] does.
+    /// Calls `show` with the same event that [`event`] returns, but without copying its values.
     pub fn with<T>(
         view: &View,
         change: Change<'_>,

@@ -19,7 +19,7 @@ pub(super) fn spend(work: &mut usize, units: usize) {
     *work = work.saturating_sub(units);
 }
 
-/// Calls a function that can pause with an unlimited work budget, so that it finishes in one call.
+/// Calls `run` with an unlimited work budget, so that it finishes without pausing.
 pub(super) fn at_once<T>(run: impl FnOnce(&mut usize) -> Poll<T>) -> T {
     let mut work = usize::MAX;
     let Poll::Ready(result) = run(&mut work) else { unreachable!("invariant: work is left") };

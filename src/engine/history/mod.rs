@@ -19,7 +19,7 @@ use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
 use crate::damage::insist;
 
-/// Segments in memory are joined until they have this size.
+/// Small segments in memory are concatenated until they reach this size.
 const PIECE_BYTES: usize = if cfg!(test) { 512 } else { 128 << 10 };
 
 /// The records of a segment that compactions have removed (dead records). They take space until the segment is rewritten.

@@ -6,7 +6,7 @@ use super::Part;
 use super::segment::{SPAN_MAX, Slots};
 use crate::blob::Checked;
 
-/// Segments are joined up to this size.
+/// Size limit of a history file that is made from several segments.
 const SEGMENT_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 64 << 20 };
 
 pub(crate) struct Rewrite {
@@ -23,7 +23,7 @@ impl Rewrite {
         Self { inputs: inputs.to_vec(), next: (0, 0), read: 0, slots: Slots::default() }
     }
 
-    /// How many of the first parts fit into one segment. At least one, if there is any.
+    /// How many leading segments of `parts` fit into one history file. At least one, unless `parts` is empty.
     pub(crate) fn fitting(parts: &[Part]) -> usize {
         let mut bytes = 0;
         let fit = parts.iter().take_while(|part| {
@@ -58,8 +58,8 @@ impl Rewrite {
     }
 }
 
-/// The first segments that are worth a rewrite: those for which `is_sparse` holds, with their small neighbours, or four small
-/// ones of a similar size. So a byte is copied once for a byte that is freed, or for a doubling of its segment.
+/// The first segments that are worth a rewrite: those for which `is_sparse` holds, with their small neighbours, or at least four
+/// small ones of a similar size. This bounds write amplification: a rewrite either frees space or doubles a segment's size.
 pub(crate) fn worth_rewriting(
     parts: &[Part],
     is_sparse: impl Fn(&Part) -> bool,

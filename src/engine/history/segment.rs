@@ -24,7 +24,7 @@ const HAS_PREVIOUS: u64 = 2;
 pub struct Change<'a> {
     pub id: ChangeId,
     pub key: &'a [u8],
-    /// False for a deletion, which has neither head nor value.
+    /// False for a deletion, whose `head` and `value` are empty.
     pub is_live: bool,
     /// The version that this change replaces or deletes. A compaction may have removed that version.
     pub previous: Option<ChangeId>,
@@ -66,7 +66,7 @@ impl<'a> Change<'a> {
     }
 }
 
-/// The checksum of a record. It includes the id, so that a damaged offset table does not lead to another valid record.
+/// The checksum of a record. It includes the id, so that a damaged directory slot does not lead to another valid record.
 #[inline]
 fn record_checksum(id: ChangeId, bytes: &[u8]) -> u32 {
     let id = (id.revision ^ u64::from(id.sub) << 32).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -271,7 +271,7 @@ impl Slots {
     }
 }
 
-/// Records in the heap that are in no segment yet.
+/// The history's write buffer: records that are not in a segment yet.
 #[derive(Default)]
 pub(crate) struct Pending {
     pub(crate) data: Vec<u8>,

@@ -73,7 +73,8 @@ impl Index {
         self.slots.len() >= PENDING_MAX || self.cells.len() >= PENDING_BYTES_MAX
     }
 
-    /// Turns the write buffer into a run, and continues the merges. Of a key's changes before `folded`, only the newest stays.
+    /// Turns the write buffer into a run, and continues the merges. Of a key's changes before the revision `folded`, a merge
+    /// keeps at most the newest.
     pub(crate) fn seal(&mut self, merges: &mut Merges, folded: u64) {
         if self.slots.is_empty() {
             return;

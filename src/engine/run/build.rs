@@ -20,7 +20,7 @@ pub(super) fn leaf_end(offset: usize) -> usize {
 /// The unfinished, rightmost node of one level of the B-tree.
 struct Level {
     node: NodeBuilder,
-    /// The net number of keys created below the node so far, and the range of those revisions. The parent stores both.
+    /// Creations minus deletions of keys below the node so far, with their lowest and highest revision, for the parent's cell.
     sums: Child,
 }
 
@@ -49,7 +49,7 @@ impl Builder {
         Self { levels: vec![Level::default()], last_key: None, filter, hashes: Vec::new(), footer }
     }
 
-    /// Adds the next entry, and appends complete nodes to `out`. `cell` has the entry's bytes, if they are known.
+    /// Adds the next entry, and appends complete nodes to `out`. `cell` is the encoded entry, if the caller already has it.
     #[inline(always)]
     pub(super) fn push(&mut self, entry: &Entry<'_>, cell: Option<&[u8]>, out: &mut Vec<u8>) {
         let (Level { node, sums }, footer) = (&mut self.levels[0], &mut self.footer);

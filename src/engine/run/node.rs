@@ -8,7 +8,7 @@ use crate::change::ChangeId;
 use crate::map::load_ahead;
 use crate::numbers::{Input, put_varint};
 
-/// A branch ends with the cell that brings it to this size, and has at least two cells.
+/// A branch node is complete once it has reached this size and has at least two children.
 pub(super) const BRANCH_BYTES: usize = 4096;
 pub(super) const HEADER_BYTES: usize = 8;
 const SLOT_BYTES: usize = 4;
@@ -161,7 +161,8 @@ impl<'a> Node<'a> {
         load_ahead(self.cells.get(offset..).unwrap_or_default(), 4);
     }
 
-    /// The cells whose keys match `key` in the two bytes after the node's common prefix. All cells if the slots lack key bytes.
+    /// The cells whose keys match `key` in the two bytes after the node's common prefix. Assumes that `key` has that prefix. All
+    /// cells if the slots lack key bytes.
     #[inline(always)]
     fn with_head_of(&self, key: &[u8]) -> Range<usize> {
         if self.flags & IS_WIDE != 0 {
@@ -188,7 +189,7 @@ impl<'a> Node<'a> {
         if prefix == 0 {
             return low;
         }
-        // Check that `key` has the node's common prefix, as the search assumed. A cell near the result saves a cache miss.
+        // Check that `key` has the node's common prefix, as the search assumed. Use a cell near the result to avoid a cache miss.
         let near = low.saturating_sub(usize::from(self.is_branch())).min(self.len() - 1);
         let common = self.entry(near).key.get(..prefix).unwrap_or_else(|| self.damaged());
         match key[..key.len().min(prefix)].cmp(common) {
@@ -218,7 +219,7 @@ pub(super) struct NodeBuilder {
 }
 
 impl NodeBuilder {
-    /// Adds an entry. `cell` has its bytes, if they are known.
+    /// Adds an entry. `cell` is the encoded entry, if the caller already has it.
     #[inline(always)]
     pub(super) fn push(&mut self, entry: &Entry<'_>, cell: Option<&[u8]>) {
         self.offsets.push(self.cells.len().try_into().expect("invariant: a node is small"));

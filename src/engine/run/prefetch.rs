@@ -101,7 +101,7 @@ impl<'r> Descent<'r, '_> {
         let index = leaf.before(self.key, ChangeId::MAX);
         let entry = (index < leaf.len()).then(|| leaf.entry(index));
         entry.filter(|entry| entry.key == self.key).or_else(|| {
-            // Search the remaining runs after a miss: the Bloom filter gave a false positive, or the key begins the next leaf.
+            // On a miss, do a plain search of the runs: the Bloom filter gave a false positive, or the key begins the next leaf.
             let runs = &self.runs[..self.runs.len() - usize::from(index < leaf.len())];
             let mut runs = runs.iter().rev().filter(|run| run.may_have(self.hash));
             runs.find_map(|run| run.find(self.key, ChangeId::MAX))

@@ -28,13 +28,13 @@ pub struct Release {
     /// Ids of leases that have expired at etcd, and so may expire in this cluster. Unknown or released ones are ignored.
     #[prost(int64, repeated, tag = "1")]
     pub leases: Vec<i64>,
-    /// Lets all leases that came from etcd expire again.
+    /// Allows all leases that came from etcd to expire.
     #[prost(bool, tag = "2")]
     pub ends_hold: bool,
 }
 
 impl Hold {
-    /// Whether a lease that entry `granted` has granted came from etcd, and so must not expire yet.
+    /// Whether a lease that was granted at raft index `granted` must not expire yet: it came from etcd, and was not released.
     pub fn covers(self, granted: Index) -> bool {
         granted.0 <= self.index
     }

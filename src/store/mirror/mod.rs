@@ -117,13 +117,13 @@ pub enum Step {
     /// Ends the migration: the cluster accepts clients' writes after this entry.
     #[prost(message, tag = "10")]
     Finish(Finish),
-    /// Records that compactions, leases and users match the source's, after its writes were stopped.
+    /// Records that compactions, leases and users match the source's. Changes of keys may still be missing.
     #[prost(message, tag = "11")]
     Settled(Settled),
     /// Lets leases that were kept alive after the migration expire. Needs `Feature::MigrationHold`.
     #[prost(message, tag = "12")]
     Release(Release),
-    /// Ends the migration although the source cluster is lost. Needs `Feature::Failover`.
+    /// Ends the migration without contacting the source cluster. Needs `Feature::Failover`.
     #[prost(message, tag = "13")]
     Failover(Failover),
 }

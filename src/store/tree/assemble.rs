@@ -112,7 +112,7 @@ impl Assembly {
         self.builder.as_mut().map(|builder| std::mem::take(&mut builder.out)).unwrap_or_default()
     }
 
-    /// Returns the end of the file: the set of free pages, which is empty, and the meta page. Fails unless the stream has ended.
+    /// Returns the bitmap of free pages, which ends the file, and the meta page. Fails unless the stream has ended.
     pub(super) fn finish(&self) -> Result<(Vec<u8>, Meta), Failure> {
         let tree = self.builder.as_ref().filter(|_| self.is_ended);
         let Some((builder, root)) = tree.and_then(|builder| Some((builder, builder.root?))) else {
@@ -204,7 +204,7 @@ fn check_end(found: &[u8], pages: u64, mut checksum: crc32fast::Hasher) -> Resul
     Ok(())
 }
 
-/// Encodes the bitmap of free pages for a file that has none. The bitmap follows the tree's last page, at page `free`.
+/// Encodes the bitmap of free pages, with no page marked as free. It begins at page `free`, after the tree's last page.
 pub(super) fn full_set(free: PageId, version: u64) -> Vec<u8> {
     let bytes = |end: u64| 8 * end.div_ceil(u64::from(u64::BITS));
     // The bitmap needs bits for its own pages too, so its length is computed twice.

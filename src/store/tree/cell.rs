@@ -14,7 +14,7 @@ pub(super) const KEY_PREFIX_BYTES: usize = 128;
 pub(super) const LEAF_HEAD_BYTES: usize = 5;
 /// Size of a branch cell's header: flags (1), key part length (2), child page (8), live keys beneath the child (8).
 pub(super) const BRANCH_HEAD_BYTES: usize = 19;
-/// Size of a reference to a run of pages: first page (8), length (4).
+/// Size of a reference to overflow pages: first page (8), length (4).
 pub(super) const RUN_REF_BYTES: usize = 12;
 
 pub(super) const FLAG_COUNTED: u8 = 1;

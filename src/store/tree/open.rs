@@ -57,7 +57,7 @@ pub async fn open<D: ReadDisk>(
     Ok(Some(Tree { map: map.with_versions_up_to(meta.version), meta }))
 }
 
-/// The newest whole checkpoint in the file.
+/// The newest valid meta page in the file.
 fn newest(map: &Map, warnings: &mut Vec<String>) -> Result<Option<Meta>, Failure> {
     let mut whole: Option<Meta> = None;
     let mut broken = Vec::new();
@@ -76,7 +76,7 @@ fn newest(map: &Map, warnings: &mut Vec<String>) -> Result<Option<Meta>, Failure
         }
     }
     match (&whole, &broken[..]) {
-        // Two broken meta pages are damage. A single one means an interrupted checkpoint, whose entries are still in the log.
+        // Two broken meta pages are damage. Treat a single one as an interrupted checkpoint, whose entries are still in the log.
         (None, [_, _]) => return Err(damaged(map, 0, broken.join("; "))),
         (None, _) | (Some(_), []) => {}
         (Some(meta), _) => warnings.push(format!(

@@ -33,7 +33,7 @@ pub(super) const USABLE_BYTES: usize = BODY_BYTES - HEADER_BYTES;
 
 /// The longest cell: two always fit, so a page that overflows by one cell always splits into two that do not.
 pub(super) const CELL_BYTES_MAX: usize = USABLE_BYTES / 2 - SLOT_BYTES;
-/// The longest key that a leaf cell holds inline. Longer keys are in runs of pages.
+/// The longest key that a leaf cell holds inline. Longer keys are in overflow pages.
 pub(super) const LEAF_KEY_BYTES_MAX: usize = 1024;
 /// The longest separator that a branch cell holds inline. So a branch has space for at least 14 children, which bounds the depth.
 pub(super) const BRANCH_KEY_BYTES_MAX: usize = 256;
@@ -119,7 +119,7 @@ impl Node {
         u64_at(&self.bytes, VERSION_AT)
     }
 
-    /// The page's bytes, without the trailer that follows them in a file.
+    /// The page's bytes without the trailer. Unlike in a file, there may be stale bytes between the slots and the cells.
     pub(super) fn body(&self) -> &[u8; BODY_BYTES] {
         &self.bytes
     }

@@ -20,7 +20,7 @@ use super::page::{
     USABLE_BYTES,
 };
 
-/// Returns the leaf or branch in `body` if it is sound by itself. `page` is for errors.
+/// Validates the leaf or branch in `body`, without looking at other pages. `page` is its id, for error messages.
 pub(super) fn node(page: PageId, body: &[u8; BODY_BYTES]) -> Result<Box<Node>, Damage> {
     let kind = body[KIND_AT];
     ensure!([KIND_LEAF, KIND_BRANCH].contains(&kind), page, "a leaf or a branch", kind);

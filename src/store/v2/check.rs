@@ -75,7 +75,7 @@ fn nodes(view: &View, fault: &mut impl FnMut(String)) -> u64 {
     expiring
 }
 
-/// Checks that the table of expirations has exactly `expiring` records, one for each node that expires.
+/// Checks that the table of expirations has no extra records. A count suffices: [`nodes`] has looked up the expected ones.
 fn expirations(view: &View, expiring: u64, fault: &mut impl FnMut(String)) {
     let records = view.snapshot().cursor_at(keys::EXPIRING);
     let found = records.map_while(|(key, _)| keys::expiring_key(key)).count() as u64;

@@ -15,7 +15,7 @@ use super::meta::Numbers;
 use super::path::{Path, is_hidden_below};
 use crate::view::View;
 
-/// The most old events that one new event evicts while the history has too many, so that no request takes long.
+/// The most old events that a new one evicts for the count limit, so that no request takes long. The byte limit may evict more.
 const DROPPED_PER_EVENT: u64 = 16;
 
 /// The fields of an event that decide which watchers it matches.
