@@ -21,7 +21,7 @@ pub struct Applied {
     pub(super) not_applied: Vec<Proposal>,
     /// Proposals whose outcome this member will never know.
     pub(super) lost: Vec<UnknownOutcome<Proposal>>,
-    /// Linearizable reads that can be served, because their read index is applied.
+    /// Linearizable reads and lease requests that can be served, because their read index is applied.
     pub(super) readable: Vec<Reader>,
 }
 

@@ -34,7 +34,8 @@ impl CommitNotices {
         self.forwarded = self.forwarded.max(index);
     }
 
-    /// Holds back the appends without entries. Returns the messages to send now, with any held append that must precede one.
+    /// Holds back appends without entries, unless a follower waits for the commit of its proposal. Returns the messages to send
+    /// now, with any held append that must precede one.
     pub(super) fn hold_back(&mut self, messages: Vec<Message>, now: Instant) -> Vec<Message> {
         let mut leaving = Vec::with_capacity(messages.len());
         for message in messages {

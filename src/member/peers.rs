@@ -41,7 +41,7 @@ impl Peers {
         (self.appended_entries, self.appended_bytes) = (0, 0);
     }
 
-    /// Whether another pass can step more messages at once. After a pass that took no entries, the next would take none.
+    /// Whether the next pass should follow at once, because messages are left. False if this pass could accept no entries.
     pub(super) fn has_more(&self) -> bool {
         self.appended_entries > 0 && !self.events.is_empty()
     }

@@ -82,7 +82,7 @@ impl Prefetch {
         driver.apply_queue().set_limit(Index(held.map_or(u64::MAX, |index| index.0 - 1)));
     }
 
-    /// Starts prefetch jobs for the unapplied entries. Returns true if an entry was held back but has no pages to read.
+    /// Starts prefetch jobs for the unapplied entries. Returns true if another pass is due, because a held entry needs no job.
     pub(super) fn start(
         &mut self,
         world: &impl World,

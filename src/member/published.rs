@@ -17,7 +17,7 @@ pub struct Published {
     pub committed: Index,
     /// Sizes of the store.
     pub sizes: Statistics,
-    /// Whether the disk has no free space for the log or the next checkpoint.
+    /// Whether the disk has no free space for the log or the next checkpoint. With a full log, this member rejects writes.
     pub is_disk_full: bool,
     /// Members with slow disks. A follower judges only its own disk, and the leader those of all members.
     pub slow_disks: Arc<[MemberId]>,

@@ -12,7 +12,7 @@ use crate::waiters::Origin;
 #[derive(Clone, Debug)]
 pub struct SlowEntry {
     entry: Bytes,
-    /// Position in the entry of the first request that came from the shard which gets this value.
+    /// The position in the entry at which the requests of the notified shard begin.
     first: usize,
     stages: Stages,
 }

@@ -119,7 +119,7 @@ impl<D: Disk> Snapshots<D> {
     }
 }
 
-/// Receives a snapshot that `message` announces, in the chunks that `next` returns. `pause` is called between two pieces.
+/// Receives a snapshot that `message` announces, in the chunks that `next` returns. `pause` is called after each chunk.
 ///
 /// # Errors
 /// The transfer broke, the disk failed, or the snapshot is not the announced one.

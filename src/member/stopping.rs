@@ -61,7 +61,8 @@ impl Stopping {
         leases: &mut Leases,
     ) -> bool {
         if !leases.lessor.leads() {
-            // Wait for the lessor's promotion, unless this cluster mirrors an etcd cluster and so has no TTLs to save.
+            // Wait for the lessor's promotion, which follows once the entries of earlier leaders are applied. A mirror of another
+            // cluster has no TTLs to save.
             return driver.published().mirror().is_some();
         }
         if !std::mem::replace(&mut self.has_saved_leases, true) {
@@ -121,7 +122,7 @@ impl Stopping {
         if !is_under_way && self.has_checkpoint {
             return true;
         }
-        // Cancel the engine's merges and compactions, so that the checkpoint gets the disk's whole bandwidth.
+        // Cancel the engine's other jobs, so that the checkpoint gets the disk's whole bandwidth.
         driver.store().engine().cancel(|kind| kind != Kind::Checkpoint);
         if !is_under_way {
             tracing::info!(log_bytes, "writing a checkpoint for the next start");

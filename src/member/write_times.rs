@@ -33,7 +33,7 @@ impl WriteTimes {
         Self { thread, task, waited: now, last: VecDeque::with_capacity(WRITES_KEPT) }
     }
 
-    /// Whether the thread should wait for the next write. Now and then it should, only to measure how long that takes.
+    /// Whether the thread should block for the next log write: blocking writes are fast, or one is due as a measurement.
     pub(super) fn is_worth_the_thread(&self, now: Instant) -> bool {
         let (thread, task) = (self.thread.0, self.task.0);
         thread < LONE_WRITE_TIME_MAX

@@ -231,7 +231,7 @@ impl Numbered {
 #[derive(Debug, Default)]
 pub(super) struct Deframer {
     received: BytesMut,
-    /// The sender's highest version and its inverse, if the last frame was a HELLO. Zeros if not, or from the first release.
+    /// The sender's highest version and its inverse, from a HELLO's head. Zeros after other frames, and from the first release.
     highest: [u8; 2],
 }
 

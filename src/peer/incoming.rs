@@ -119,7 +119,7 @@ impl Shared {
             .map_err(|text| (RefusalReason::Version, text))?;
         if hello.to != MemberId(0) && hello.to != own {
             let text = format!("this is member {own}, not {}", hello.to);
-            // etcd's log text, on which entrypoint scripts delete the data. As in etcd, only a known member can cause it.
+            // etcd's log text: entrypoint scripts delete the data when they see it. As in etcd, only a known member can cause it.
             const MISMATCH: &str = "ignored streaming request; ID mismatch";
             if peers.get(hello.from).is_some() && self.logged.is_new(MISMATCH) {
                 tracing::warn!("remote-peer-id" = %hello.from, "{MISMATCH}: {text}");

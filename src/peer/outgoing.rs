@@ -63,7 +63,7 @@ pub(super) async fn dial(
 }
 
 impl Remote {
-    /// Starts the tasks that keep the control, bulk and request connections to the peer open.
+    /// Starts a task for each connection to the peer. A member that takes no part in raft only has the one for requests.
     pub(super) fn start(self: &Rc<Self>, shared: &Rc<Shared>) {
         let all = [Purpose::Control, Purpose::Bulk, Purpose::Request].into_iter();
         for purpose in all.filter(|it| *it == Purpose::Request || !shared.options.is_absent) {
@@ -73,7 +73,7 @@ impl Remote {
         }
     }
 
-    /// Keeps one connection to the peer open, and redials with backoff whenever it ends, until the peer is removed.
+    /// Dials one connection, and redials with backoff until the peer is removed. The one for requests is dialled only on demand.
     async fn stay_connected(&self, shared: &Rc<Shared>, purpose: Purpose) {
         let mut retry = limits::PEER_RETRY_MIN;
         for attempt in 0.. {

@@ -73,7 +73,7 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    /// Queues a request. Its number is for [`Requests::cancel`].
+    /// Queues a request. Returns its number, for [`Requests::cancel`], and the channel on which the response arrives.
     pub(super) fn push(
         &self,
         kind: u8,

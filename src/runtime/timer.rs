@@ -191,7 +191,7 @@ impl Timers {
         let alarm = self.alarm.registration().expect("invariant: `new` has registered it");
         if let Poll::Ready(Ok(mut ready)) = alarm.poll_read_ready(context) {
             ready.clear_ready();
-            // An error is ignored: the read fails if the timerfd was armed again after it expired, and `expire` arms it anyway.
+            // Ignore errors: the read fails if the timerfd was armed again after it expired. `expire` schedules the next timer.
             rustix::io::read(self.alarm.file(), &mut [0; 8]).ok();
             self.rings_at.set(None);
             return Poll::Ready(());

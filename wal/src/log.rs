@@ -317,9 +317,8 @@ impl<D: Disk> Log<D> {
         self.space.wake_writes();
     }
 
-    /// Whether there is space now for an append whose entries take `bytes` (see
-    /// [`append_bytes_max`](Log::append_bytes_max)). Ask before accepting what cannot be refused
-    /// later.
+    /// Whether there is space now for an append whose entries take `bytes` (see [`append_bytes_max`](Log::append_bytes_max)).
+    /// Call it before raft gets the entries: their append cannot be refused afterwards.
     pub fn has_space(&self, bytes: usize) -> bool {
         let extra = Batch { restart: Some(0), ..Batch::default() };
         let bytes = bytes + extra.bytes() + format::frame_bytes(HARD_STATE_BYTES_MAX);

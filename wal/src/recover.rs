@@ -75,8 +75,8 @@ impl Scan {
         }
     }
 
-    /// Whether `segment` continues the log read so far. The first segment always does: its predecessors were trimmed. A segment
-    /// without any write was prepared and never used, so it counts as absent; ids need not be consecutive.
+    /// Whether `segment` continues the log read so far. The first segment may link to anything: its predecessors were trimmed. A
+    /// segment without any write was prepared and never used, so it counts as absent; ids need not be consecutive.
     fn next(&mut self, segment: &SegmentScan) -> Next {
         let Some(link) = segment.link else {
             return if segment.marker_after.is_some() { Next::Headless } else { Next::Absent };
@@ -404,8 +404,8 @@ fn damage<D: ReadDisk>(disk: &D, scan: &Scan, marker: Option<SyncMarker>) -> Dam
 /// is appended. Writes to no file, because delayed writes of an earlier process may still arrive: in
 /// a segment of the log they do no harm, and other files are removed.
 ///
-/// 1. Syncs the segments from the furthest sync marker on. After a crash of the process alone, recovery also reads writes that
-///    only reached the device's cache, and a power cut may still lose them.
+/// 1. Syncs the segments from the furthest position that a sync marker records as durable. After a crash of the process alone,
+///    recovery also reads writes that only reached the device's cache, and a power cut may still lose them.
 /// 2. Removes the segments after the end of the log, durably, and unused files. Only then may a segment be made, because two
 ///    segments must never follow the same one. Making one syncs the directory, and so all names that recovery has seen.
 ///

@@ -28,7 +28,7 @@ pub(crate) enum RunEnd {
     Leftover,
     /// An incomplete or damaged write: it has the segment's id, but fails verification.
     Torn,
-    /// A valid write of this segment that does not follow the one before it, or has impossible contents.
+    /// A write of this segment with correct checksums that does not follow the one before it, or has impossible contents.
     Contradiction,
 }
 

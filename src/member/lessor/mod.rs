@@ -318,7 +318,7 @@ impl<A> Lessor<A> {
         has_work && !waits && self.under_way.is_none()
     }
 
-    /// The next batch of lease checkpoints and expiries, by the newest `view`. Report its outcome to `applied` or `failed`.
+    /// The next batch of lease checkpoints and expiries. `view` must be the newest. Report the outcome to `applied` or `failed`.
     pub(crate) fn propose(&mut self, now: Instant, view: &View) -> Option<BatchBuilder> {
         if !self.wants_to_propose(now) {
             return None;
@@ -342,7 +342,7 @@ impl<A> Lessor<A> {
         Some(batch)
     }
 
-    /// The next entry's lease checkpoints, and the leases whose checkpoints it clears. Clearing comes first: renewals wait.
+    /// The leases whose checkpoints the next entry clears, and all its checkpoints. Clearing comes first: renewals wait for it.
     fn next_checkpoints(&mut self, now: Instant) -> (Vec<LeaseId>, Vec<LeaseCheckpoint>) {
         let (mut cleared, mut checkpoints) = (Vec::new(), Vec::new());
         while checkpoints.len() < limits::LEASE_CHECKPOINTS_PER_ENTRY {

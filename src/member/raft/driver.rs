@@ -71,7 +71,7 @@ pub struct Driver<D: Disk, P, R> {
     clock: Clock,
 }
 
-/// Loads the log entries that the store has not applied into memory, and applies the committed ones. Returns their bytes.
+/// Loads the unapplied log entries into the window, and applies the committed ones. Returns the bytes of all loaded entries.
 fn replay_log<D: Disk>(
     entries: &Entries<'_, D>,
     (committed, window_entries): (u64, usize),
@@ -213,7 +213,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             tracing::warn!(%from, "rejected a forwarded proposal: {reason}");
             return Ok(());
         }
-        // A removed member leaves only on a voter's commit index: a learner could not pass the removal on to the other voters.
+        // Record only voters' commit indexes. A removed member leaves on them, and a learner could not inform the other voters.
         if self.node.raw.raft.prs().conf().voters().contains(message.from) {
             self.removal.record_commit(message.commit);
         }

@@ -236,7 +236,7 @@ fn snapshot((index, term): (u64, u64), conf: ConfState) -> Message {
     message
 }
 
-/// The driver never holds a snapshot until the leader's vote is durable: the follower's response shows that it already is.
+/// The driver need not delay a snapshot for the write of the leader's vote: a follower's response shows that the vote is durable.
 #[test]
 fn a_snapshot_goes_only_to_a_follower_that_has_responded() {
     let mut leader = Member::leader();

@@ -41,7 +41,8 @@ impl Upgrade {
         let has_quorum =
             2 * voters.iter().filter(|id| highest(**id).is_some()).count() > voters.len();
         let all = members.iter().map(|member| {
-            // A voter without client URLs has never started, and does not delay the upgrade. An unconnected learner does.
+            // A voter without client URLs has never started, and counts as `PREVIOUS_RELEASE`. This is for new clusters, which
+            // have no learners: an unconnected learner prevents the upgrade.
             let is_new = has_quorum && !member.is_learner && member.client_ur_ls.is_empty();
             highest(MemberId(member.id)).or(is_new.then_some(PREVIOUS_RELEASE))
         });

@@ -34,8 +34,8 @@ impl Tail {
         term_of(self.entries.front()?)
     }
 
-    /// The lowest index of a snapshot that connects to the log's intact end: `base`, or the next index if the entry at `base` is
-    /// not known to be committed, since another leader may have replaced it.
+    /// The lowest snapshot index that the log's intact end certainly continues or contradicts. It is `base + 1` if the entry at
+    /// `base` is not known to be committed, since another leader may have replaced that entry.
     pub(super) fn floor(&self) -> Index {
         let is_certain = self.entries.is_empty() || self.hard_state.commit >= self.base;
         Index(self.base + u64::from(!is_certain))

@@ -18,7 +18,7 @@ pub enum Wanted {
     EntryBefore { index: Index, term: Term },
     /// A snapshot that has the entry at `floor`. The response is an [`Offer`].
     Snapshot { floor: Index, of_leader: bool },
-    /// A snapshot with an entry that the leader appends on request, and so after any loss. The response is an [`Offer`].
+    /// A snapshot with an entry that the leader appends now, after the requester has lost its data. The response is an [`Offer`].
     FreshSnapshot,
 }
 

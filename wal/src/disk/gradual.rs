@@ -30,7 +30,7 @@ static REMOVED: LazyLock<mpsc::SyncSender<File>> = LazyLock::new(|| {
 
 /// Keeps any process from truncating `file` in a gradual removal, for as long as the file is open or mapped.
 pub fn protect(file: &File) {
-    // Only unlinked files are locked exclusively, so the call does not wait. Ignore errors: without locks, no file is truncated.
+    // The call waits only if the file is already unlinked and being freed. Ignore errors: without locks, no file is truncated.
     file.lock_shared().ok();
 }
 

@@ -222,7 +222,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         let store = self.state.store();
         output.lease_changes.extend_from_slice(store.lease_changes());
-        // Skip logins from before the start. Terms are compared first: a new leader may have replaced the log's last entries.
+        // Skip auth changes from before the start. Terms are compared first: a new leader may have replaced the last entries.
         if (entry.term, entry.index) > self.queue.last_at_start {
             output.auth_changes.extend_from_slice(store.auth_changes());
         }

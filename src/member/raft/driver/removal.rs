@@ -48,8 +48,8 @@ impl Removal {
     /// Transfers leadership before the removal of this leader is proposed. False if it should propose the removal itself.
     pub(super) fn transfers_first(&mut self, node: &mut Node, disks: &Disks) -> bool {
         let others = node.other_voters().count();
-        // A leader tries the transfer once in a term, since no other member may be able to lead, and then proposes its own
-        // removal. Of two voters it keeps trying: after it has left, no member could inform the remaining one of the removal.
+        // A leader tries the transfer once in a term, in case no other member can lead, and then proposes its own removal. With
+        // two voters it keeps trying: after it has left, no member could inform the remaining one of the removal.
         if others == 0 || others > 1 && self.transferred_in == node.term() {
             return false;
         }

@@ -13,7 +13,7 @@ use urd_wal::WriteNumber;
 
 use super::node::Node;
 
-/// A disk's count of late ticks falls by one after this many raft ticks without a write.
+/// After this many raft ticks without a write, a disk's count of ticks with an overdue write falls by one.
 const IDLE_TICKS: u32 = 10;
 
 /// The speed of a disk since the last tick.
@@ -164,7 +164,7 @@ impl Speeds {
         has_changed
     }
 
-    /// Whether `member` has lately acknowledged entries in time, as far as the leader knows.
+    /// Whether the leader has no recent overdue acknowledgement of `member` on record. True for a member that it has not seen.
     pub(super) fn is_in_time(&self, member: u64) -> bool {
         self.followers.get(&member).is_none_or(|it| it.speed.late == 0)
     }
