@@ -28,8 +28,8 @@ pub const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Default of `--max-txn-ops`, as in etcd. A test checks that the flag's definition has the same value.
 pub const TXN_OPS_DEFAULT: usize = 128;
 /// Most keys that the compares of a writing transaction may read, beyond reading each live key once. 64 bytes of a value count as
-/// a key. So many compares block all writes for some seconds. Members check the limit when they apply an entry, so changing it
-/// needs a new cluster version.
+/// a key. A transaction at the limit blocks all writes for some seconds. Members check the limit when they apply an entry, so
+/// changing it needs a new cluster version.
 pub const COMPARED_KEYS_MAX: u64 = 1 << 26;
 /// Maximum number of operations and compares in a transaction that a gRPC proxy with `--namespace` rewrites.
 pub const PROXIED_TXN_ITEMS_MAX: usize = 65_536;
@@ -56,7 +56,7 @@ pub const LOG_WRITES_IN_FLIGHT: usize = 8;
 pub const BATCH_REQUESTS_WORTH_A_WRITE: usize = 128;
 /// While a log write is in progress, a batch of this many bytes starts another write.
 pub const BATCH_BYTES_WORTH_A_WRITE: usize = 64 * 1024;
-/// Budget for applying entries in one iteration of the raft loop, in the units of `store::work`. It covers a full batch of puts,
+/// Budget for applying entries in one pass of the member's loop, in the units of `store::work`. It covers a full batch of puts,
 /// 2,000 deleted keys, or 65,000 compared keys.
 pub const APPLY_WORK_PER_PASS: usize = 4 * MIB;
 
@@ -86,7 +86,7 @@ pub const LEASES_PER_EXPIRY: usize = 512;
 /// Keys attached to the expired leases that one entry revokes. A lease with more keys gets an entry by itself.
 pub const LEASE_KEYS_PER_EXPIRY: usize = 1024;
 pub const LEASE_CHECKPOINTS_PER_ENTRY: usize = 512;
-/// Most keep-alive and time-to-live requests of one shard that wait for a response from the shard that runs raft.
+/// Most keep-alive and time-to-live requests of one shard that wait for a response from the log shard.
 pub const LEASE_REQUESTS_PER_SHARD_MAX: usize = 65_536;
 /// Unanswered keep-alives of one stream. The next one is not read until a response was sent.
 pub const KEEP_ALIVES_PER_STREAM: usize = 64;
@@ -124,7 +124,7 @@ pub const PEER_ENTRIES_PER_MESSAGE_MAX: usize = BATCH_BYTES / 4;
 pub const PEER_REQUEST_BYTES_MAX: usize = 4 * MIB;
 /// Size limit of a request on the peer port from a process that is not a member.
 pub const UNKNOWN_PEER_REQUEST_BYTES_MAX: usize = 64 * 1024;
-/// Most requests between two members that wait for a response.
+/// Most requests from one member to another that wait for a response.
 pub const PEER_REQUESTS_MAX: usize = 1024;
 /// Bytes of one frame of a snapshot.
 pub const PEER_SNAPSHOT_CHUNK_BYTES: usize = MIB;

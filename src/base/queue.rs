@@ -91,7 +91,7 @@ impl<T: Send + 'static> Queue<T> {
         self.lock().is_ending
     }
 
-    /// Blocks the writer thread while the queue is empty. Call it after writing all taken items. Returns whether it had to wait.
+    /// Blocks the writer until there are items or lost pushes. Call it after writing all taken items. Returns whether it waited.
     pub fn wait(&self) -> bool {
         let mut state = self.lock();
         let is_idle = state.items.is_empty() && state.lost == 0;

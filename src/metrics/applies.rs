@@ -13,7 +13,7 @@ use super::page::Page;
 /// etcd's bucket bounds for the durations of applying requests.
 const BOUNDS: [Duration; 20] = doubling(Duration::from_micros(100));
 
-/// etcd's names of the operations. An error does not contain the operation, so it counts as `unknown`.
+/// etcd's names of the operations. A failed request counts as `unknown`, because its error does not name the operation.
 const OPERATIONS: [&str; 9] = [
     "unknown",
     "Put",

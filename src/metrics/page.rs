@@ -48,7 +48,7 @@ impl Page {
         self.series(name, &[], value);
     }
 
-    /// Adds a gauge whose value is 1 and whose label contains the information.
+    /// Adds an info metric: a gauge with the value 1, whose `label` carries a text such as a version.
     pub(super) fn fact(&mut self, name: &str, help: &str, label: (&str, &dyn Display)) {
         self.head(name, help, "gauge");
         self.series(name, &[label], 1);

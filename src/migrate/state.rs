@@ -49,7 +49,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// Progress of the migration from etcd, as of the last applied entry.
+/// Progress of the migration from etcd, as of the newest published view.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// The migration's phase. `None`: there is no migration, and the cluster accepts writes.

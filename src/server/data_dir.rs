@@ -59,12 +59,12 @@ impl DataDir {
         Self::locked(path, false)
     }
 
-    /// Takes shared locks on an existing data directory, which keep out servers but not other readers. Writes nothing.
+    /// Takes shared locks on an existing data directory of any layout. They keep out servers, not readers. Writes nothing.
     pub fn open_read_only(path: &Path) -> Result<Self, DataDirError> {
         Self::existing(path, true)
     }
 
-    /// Takes exclusive locks on an existing data directory, for a tool that changes its files.
+    /// Takes exclusive locks on an existing data directory of any layout, for a tool that changes its files.
     pub fn open_existing(path: &Path) -> Result<Self, DataDirError> {
         Self::existing(path, false)
     }

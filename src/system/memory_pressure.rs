@@ -24,7 +24,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// Faults within [`WINDOW`] at which memory pressure begins. One fault may cost ten milliseconds if much is read ahead. Fewer
 /// faults are normal, for example for a page of the binary that is used for the first time.
 const FAULTS_TO_BEGIN: u64 = 4;
-/// Prefetching is on above one disk read per this many writes. It costs so many writes 1 ms, about one read of a slow disk.
+/// Under memory pressure, prefetching is on above one disk read per this many writes. That is the break-even point: prefetching
+/// for this many writes takes 1 ms, about as long as one read of a slow disk.
 const REVISIONS_PER_READ: u64 = 250;
 /// The period over which major page faults and disk reads are counted to detect memory pressure.
 const WINDOW: Duration = Duration::from_secs(1);

@@ -22,7 +22,7 @@ use super::otlp::{
     Span,
 };
 
-/// Most calls whose spans wait for the export. Like `BATCH_MAX`, the spans per request, it is OpenTelemetry's default.
+/// Most calls whose spans wait for the export. This limit and `BATCH_MAX` (spans per request) are OpenTelemetry's defaults.
 const QUEUED_MAX: usize = 2048;
 const BATCH_MAX: usize = 512;
 /// Number of queued calls at which their spans are sent without waiting for more.

@@ -40,7 +40,7 @@ pub fn integer(text: &str) -> Result<i64, String> {
     value.ok_or_else(|| "value out of range".to_owned())
 }
 
-/// Parses `digits`, which is `whole` without its sign. Errors are about `whole`.
+/// Parses `digits`, which is the text `whole` without its sign. The advice in an error refers to `whole`.
 fn number(digits: &str, whole: &str) -> Result<u64, String> {
     let lower = digits.to_ascii_lowercase();
     let (digits, radix) = match lower.as_bytes() {

@@ -18,7 +18,7 @@ use crate::migrate::watchers;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The interval between searches for expired leases grows by a second per this many held leases.
 const LEASES_PER_SECOND: u32 = 10_000;
-/// Upper bound on a remaining TTL that etcd reports: a member of etcd that has just lost leadership reports centuries.
+/// Remaining TTLs from etcd are capped at this time: a member of etcd that has just lost leadership reports centuries.
 const REMAINING_MAX: Duration = Duration::from_secs(60);
 const LEASES_PER_ENTRY: usize = 1024;
 /// Time between two counts of etcd's watchers.
@@ -87,7 +87,7 @@ impl<M: Member> Follower<M> {
         let found = self.client.lease_times(ids.to_vec()).await?;
         let (now, mut leases) = (Instant::now(), Vec::new());
         for (&id, times) in ids.iter().zip(found) {
-            // Only a negative TTL means that the lease is gone: etcd rounds towards zero, so a live lease may report 0.
+            // Only a negative TTL means that the lease has expired: etcd rounds towards zero, so a live lease may report 0.
             match u64::try_from(times.ttl) {
                 Ok(seconds) => {
                     expiries.insert(id, now + Duration::from_secs(seconds).min(REMAINING_MAX));

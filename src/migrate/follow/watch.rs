@@ -147,7 +147,8 @@ struct Gathering {
     source: i64,
     /// Number of revisions in the last watch response, counted over all of its fragments.
     revisions: usize,
-    /// Whether the watch has lagged. etcd serves a lagging watch from its database, where a compaction may have removed changes.
+    /// Whether the watch may have lagged, as a response with several revisions shows. etcd serves a lagging watch from its
+    /// database, where a compaction may have removed changes.
     may_lack_changes: bool,
     bytes: usize,
     entries: Entries,

@@ -147,8 +147,8 @@ fn move_part(from: &Path, staging: &Path, name: &str, wal_dir: Option<&Path>) ->
     symlink(outward(name), to)
 }
 
-/// Links the former places of moved files to `member/urd`, so that earlier releases can use the data directory. After an error,
-/// `identity.json` remains a marker that those releases refuse.
+/// Links the former places of moved files to `member/urd`, if that has a member, so that earlier releases can use the data
+/// directory. After an error, `identity.json` remains a marker that those releases refuse.
 pub(super) fn link(data_dir: &Path) -> io::Result<()> {
     let state = state_dir(data_dir);
     if !was_moved(data_dir) || !state.join(IDENTITY).exists() {

@@ -167,8 +167,8 @@ async fn compare(Comparer { shard, transport, hasher }: &Comparer, view: &View) 
     tally
 }
 
-/// Whether two members' `(applied index, revision)` cannot come from the same log. Hashes miss that if one member was restored
-/// from an older backup. Revision 0, which older releases report, contradicts nothing.
+/// Whether two members' `(applied index, revision)` cannot come from the same initial data and log. Hashes miss that if one
+/// member was restored from an older backup. Revision 0, which older releases report, contradicts nothing.
 fn contradict(own: (u64, i64), other: (u64, i64)) -> bool {
     let revisions = own.1.cmp(&other.1);
     other.1 != 0 && revisions != Ordering::Equal && revisions != own.0.cmp(&other.0)

@@ -79,7 +79,7 @@ impl PeerPort {
                                  (`member update` changes it)";
                 self.transport.serve(Stream::Plain(stream), Some(objection.to_owned()));
             }
-            // The HTTP server also takes TLS on an address without TLS, and rejects it as it does on a client port.
+            // Pass TLS on an address without TLS to the HTTP server too, which rejects it as it does on a client port.
             (Protocol::Http, _) | (Protocol::Tls, None) => {
                 if let Some(frontend) = &self.frontend {
                     frontend.serve(stream, self.options.clone()).await;
@@ -144,7 +144,7 @@ async fn recognize(stream: &TcpStream) -> Option<Protocol> {
 
 fn protocol(bytes: [u8; PROTOCOL_BYTES]) -> Protocol {
     match bytes {
-        // A handshake record of any version of TLS. A member's first frame is shorter than 0x0316 bytes.
+        // A TLS handshake record. Read as a length, 0x0316 exceeds that of a member's first frame, so the two cannot be confused.
         [0x16, 0x03, ..] => Protocol::Tls,
         [.., 0] => Protocol::Frames,
         _ => Protocol::Http,

@@ -26,7 +26,7 @@ pub struct Inbox {
     tickets: RefCell<Slab<oneshot::Sender<PeerResponse>>>,
     /// Reports the outcome of the most recently received snapshot to the task that waits for it.
     pub snapshot_outcome: RefCell<Option<oneshot::Sender<Result<(), String>>>>,
-    /// The log's last index, and the bytes of entries in memory. The sender of a snapshot sets its pace by them.
+    /// The log's last index and the bytes of entries in memory, as of the last pass. They set the pace of outgoing snapshots.
     pub log: Cell<(Index, usize)>,
     /// The durable end of each segment of the log, as of the last heartbeat.
     pub log_parts: RefCell<Vec<urd_wal::Position>>,

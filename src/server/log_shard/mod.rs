@@ -124,7 +124,7 @@ pub async fn run(
     inbox.wake();
     loop {
         inbox.wait().await;
-        // Let the runnable tasks go first, so that their requests are handled in this iteration.
+        // Let the runnable tasks go first, so that their requests are handled in this pass.
         futures_lite::future::yield_now().await;
         inbox.swap(&mut events);
         for event in events.drain(..) {

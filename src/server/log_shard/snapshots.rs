@@ -41,14 +41,15 @@ const PAUSES: u32 = 3;
 const SENDER_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// Pauses never slow a transfer below this rate (30 s a gigabyte): until it ends, the cluster tolerates one failure less.
 const BYTES_PER_SECOND_MIN: f64 = 36e6;
-/// Extra bytes of raft entries that may gather in memory before a snapshot is sent without pauses. It leaves a margin below
-/// [`limits::CATCH_UP_BYTES_MAX`]: more entries gather while the follower catches up, and transfer times vary.
+/// Extra bytes of raft entries that may gather in memory during a whole snapshot transfer. The sender does not pause while they
+/// gather faster than that. The value leaves a margin below [`limits::CATCH_UP_BYTES_MAX`]: more entries gather while the
+/// follower catches up, and transfer times vary.
 const SPARE_BYTES: usize = (limits::CATCH_UP_BYTES_MAX - limits::WINDOW_BYTES_MAX) / 2;
 
 /// Receives snapshots, one at a time.
 pub struct Receiver {
     disk: runtime::Disk,
-    /// Held while a snapshot is received. A newer snapshot waits for it, until the older one's files are installed or removed.
+    /// Held while a snapshot is received. A newer one ends that transfer, and waits until its files are installed or removed.
     turn: Mutex<()>,
     shared: Arc<Shared>,
 }

@@ -40,7 +40,7 @@ pub enum ToShard {
         /// Whether authentication was disabled, which invalidates all tokens sent before this message.
         has_ended: bool,
     },
-    /// Wakes the shard's watchers, because new changes were applied.
+    /// Wakes the shard's watchers, because a new view was published.
     Published,
     /// An accepted connection for the shard to serve.
     Connection(AcceptedTcpStream, ListenerOptions),

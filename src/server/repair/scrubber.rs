@@ -34,7 +34,7 @@ use crate::system::stop::Stop;
 /// of the first start.
 const SCRUBBED: &str = "scrubbed";
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// Most pages whose checksums reads verify a second time in each `LOOK_INTERVAL`. Verifying at every read would be too slow.
+/// Budget of pages whose checksums may be verified again by reads in each `LOOK_INTERVAL`. Verifying at every read is too slow.
 const RECHECKS: u32 = 512;
 /// Interval at which a damaged member checks whether it can stop for a repair.
 const STOP_INTERVAL: Duration = Duration::from_millis(500);
@@ -210,7 +210,8 @@ impl Scrubber {
         }
     }
 
-    /// Whether the cluster loses nothing if this member stops now. Among damaged members, the lowest id stops first.
+    /// Whether this member may stop for a repair: the other voters have a quorum without it, there is no leader, or it is a
+    /// learner. Among damaged members, the lowest id stops first.
     async fn can_be_spared(&self) -> bool {
         let (published, own) = (self.shard.published(), self.shard.state().identity.member);
         let voters: Vec<MemberId> = published.view.members().conf().0;

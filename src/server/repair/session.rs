@@ -67,7 +67,7 @@ fn known_members(config: &Config, identity: &StoredIdentity) -> Vec<Member> {
     Known::read(&config.state_dir()).map_or_else(first, |it| it.members())
 }
 
-/// Records whether this member has peers to repair its files from. One that knows no members has joined a cluster, so it has.
+/// Records whether this member has peers to repair its files from. An empty list counts as peers: the member joined a cluster.
 pub fn count_peers(config: &Config, identity: &StoredIdentity) {
     HAS_PEERS
         .store(known_members(config, identity).len() != 1 && !config.force_new_cluster, SeqCst);

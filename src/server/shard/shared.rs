@@ -65,7 +65,7 @@ pub struct Shared {
     pub placement: Placement,
     /// For each shard, whether it has watchers, and up to which revision they have read.
     pub watching: Vec<Watching>,
-    /// Size of the store without its free space, which counts against the quota.
+    /// Bytes of the store that count against the quota: its size without the free space.
     pub bytes_in_use: AtomicU64,
     /// Requested defragmentations.
     pub defragment: Arc<Requests>,

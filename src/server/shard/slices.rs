@@ -16,7 +16,8 @@ use crate::api::node::State;
 /// A timer of this length expires when no task can run, and after the executor has polled for new packets. Yielding instead
 /// would delay that poll for up to 100 ms (see `runtime`).
 const PAUSE_MIN: Duration = Duration::from_micros(1);
-/// The first pause between slices of a large read while another process competes for the CPU. It doubles while that lasts.
+/// The first pause between slices of a large read while the shard has to wait for its CPU and writes are being committed. It
+/// doubles up to `PAUSE_MAX` while both last.
 const PAUSE_SHARED: Duration = Duration::from_micros(250);
 const PAUSE_MAX: Duration = Duration::from_millis(1);
 /// How often to look whether the shard had to wait for its CPU.

@@ -19,7 +19,7 @@ pub fn after(changes: Vec<Change>, auth: &Auth, now: Instant) -> (Arc<[Arc<Simpl
                     tokens.push(Arc::new(SimpleToken::new(Secret(token), user, hash, now)));
                 }
             }
-            // Drop the user's tokens of this batch, which carry the new password hash. Older tokens fail by their old hash.
+            // Drop the user's tokens made in this loop, which carry the new password hash. Older tokens fail by their old hash.
             Change::Logout { user } => tokens.retain(|token| token.user() != &*user),
             Change::Disabled => {
                 tokens.clear();

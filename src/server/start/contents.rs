@@ -24,8 +24,8 @@ use crate::server::data_dir::{
 use crate::server::listeners::certificates;
 use crate::server::repair::known::{Known, MEMBERS};
 
-/// Chooses the data directory if `--data-dir` is not given. Urd's default is used if it has a member. If not, etcd's default
-/// `NAME.etcd` is used if it exists or this binary is called `etcd`.
+/// Chooses the data directory if `--data-dir` is not given. etcd's default `NAME.etcd` is used if it exists or this binary is
+/// called `etcd`, unless Urd's default has a member.
 pub fn with_data_dir(config: &Config) -> Config {
     let mut config = config.clone();
     if config.is_data_dir_given {

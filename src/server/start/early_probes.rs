@@ -21,7 +21,7 @@ use crate::system::stop::{POLL_INTERVAL, Stop};
 /// A start that takes longer than this begins to answer probes. It is half of Kubernetes' default timeout for a probe.
 const DELAY: Duration = Duration::from_millis(500);
 
-/// Longest wait for open probe connections to finish before the log shard takes the listeners. An idle one takes all of it.
+/// Longest wait for open probe connections before the log shard takes the listeners. An idle connection causes the full wait.
 const GRACE: Duration = Duration::from_millis(250);
 
 /// Answers probes until it is dropped. Dropping it blocks until its descriptors of the listeners are closed.

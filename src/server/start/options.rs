@@ -129,7 +129,7 @@ pub fn peer(
 ) -> peer::Options {
     let usual = peer::Options::new(cluster, member, seed, config.election_timeout);
     let PeerTimeouts { read, write } = config.network.peers;
-    // A timeout must span two pings, which are all that an idle connection carries.
+    // Raise a timeout to at least two ping intervals: an idle connection carries only pings.
     let bounded = |timeout: Duration| timeout.max(2 * usual.ping_interval);
     peer::Options {
         identity: Some(Arc::clone(certificate)),

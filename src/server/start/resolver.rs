@@ -116,7 +116,7 @@ impl Resolver {
             return Err(reason.to_owned());
         }
         tracing::warn!(reason, "a peer URL does not resolve yet, trying again");
-        // An error means that a signal has ended the pause. It is ignored, since the next lookup returns it.
+        // An error means that a signal has ended the pause. Ignore it: the next lookup fails for the same reason.
         self.stop.retry(RETRY.min(left), || None::<()>).ok();
         Ok(())
     }

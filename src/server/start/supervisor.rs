@@ -17,7 +17,7 @@ use crate::system::stop::{POLL_INTERVAL, Stop};
 /// How long the main thread waits at a time for a report of the log shard, if there is no watchdog to ping.
 const REST: Duration = Duration::from_secs(3600);
 
-/// The stages of its life that the log shard reports to the main thread, in the order of the variants.
+/// A change of the log shard's state, reported to the main thread. Reports arrive in the order of the variants.
 pub enum Report {
     /// The checkpoint and the log are open. From now on the log shard, not the main thread, reacts to SIGTERM and SIGINT.
     Opened,

@@ -67,7 +67,7 @@ impl Files {
         self.member.join("wal")
     }
 
-    /// The directory of etcd's log: `member/wal` if that has one, as after a restore without `--wal-dir`, or else `--wal-dir`.
+    /// The directory of etcd's log: `--wal-dir` if given, unless `member/wal` has a log, as after a restore without that flag.
     pub(super) fn etcd_log(&self) -> PathBuf {
         let default = self.default_log();
         self.wal_dir.clone().filter(|_| !etcd_paths::has_log(&default)).unwrap_or(default)

@@ -19,7 +19,7 @@ use crate::api::node::{Log, State};
 use crate::config::AutoCompaction;
 use crate::server::shard::Shard;
 
-/// How often the periodic mode records the revision in each period, or in each hour if that is shorter.
+/// Number of times that the periodic mode records the revision per retention period, or per hour if the period is longer.
 const NOTES: u32 = 10;
 const NOTED_PERIOD_MAX: Duration = Duration::from_secs(3600);
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
