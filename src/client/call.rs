@@ -53,7 +53,7 @@ pub struct Link<T> {
     pub metadata: Metadata,
     /// When the token was requested.
     pub(crate) since: Instant,
-    /// Distinguishes the current connection of a [`Failover`](crate::failover::Failover) from earlier ones. 0 for any other.
+    /// Serial number among the connections of a [`Failover`](crate::failover::Failover). 0 if the link was never its current one.
     pub(crate) number: u64,
     grpc: Grpc<Channel>,
 }

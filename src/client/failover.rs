@@ -260,7 +260,7 @@ impl<P: Policy> Failover<P> {
             let (targets, first) = (self.policy.targets(), self.next.get());
             let mut reasons = Vec::new();
             for at in (first..first + targets.len()).map(|nth| nth % targets.len()) {
-                // If the call ends during this attempt, the next call begins with the next endpoint.
+                // Advance before dialing: if the call ends during this attempt, the next call begins with the next endpoint.
                 self.next.set(at + 1);
                 match self.policy.dial(&targets[at]).await {
                     Ok(link) => {

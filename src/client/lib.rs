@@ -173,7 +173,7 @@ impl Client {
         self.run(move |endpoints| async move { endpoints.link(deadline).await.map(drop) }).await
     }
 
-    /// Whether authentication is enabled, as of a linearizable read. Every etcd version reveals it to a login without a name.
+    /// Whether authentication is enabled, as of a linearizable read. Tries a login without a name, which works with any etcd.
     pub async fn is_auth_enabled(&self) -> Result<bool, Status> {
         let login = self.unary(AUTHENTICATE, AuthenticateRequest::default());
         match login.await {
@@ -334,7 +334,7 @@ fn requests<Q: Send + 'static>() -> (Requests<Q>, impl Stream<Item = Q> + Send +
     (Requests(sender), later)
 }
 
-/// Forwards the messages of a stream until the stream ends or its reader is dropped. The stream needs its `link`. Returns
+/// Forwards the messages of a stream until the stream ends or its reader is dropped. `_link` keeps the connection open. Returns
 /// whether the member has ended the stream because it knows no leader.
 async fn forward<A>(
     mut responses: Streaming<A>,

@@ -198,8 +198,8 @@ impl ServerPolicy {
         }
     }
 
-    /// Replaces the learned endpoints. URLs are skipped if no configured endpoint is as encrypted as they are: tokens must not
-    /// lose their protection. Returns the URLs of all endpoints if they have changed.
+    /// Replaces the learned endpoints. A URL with TLS needs a configured endpoint with TLS, and one without TLS needs one
+    /// without, so that tokens keep their protection. Returns the URLs of all endpoints if they have changed.
     pub(super) fn learn(&self, urls: impl Iterator<Item = Url>) -> Option<Vec<String>> {
         let mut targets = self.targets.borrow_mut();
         let mut new = targets[..self.configured].to_vec();
@@ -283,7 +283,7 @@ impl Endpoints {
         })
     }
 
-    /// Opens a stream. It needs the returned link until its end.
+    /// Opens a stream. The caller must keep the returned link until the stream ends.
     pub(super) async fn streaming<Q: Message + 'static, A: Message + Default + 'static>(
         &self,
         timeout: Duration,

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// How long the thread busy-polls for the next request.
 pub(super) const BUSY_POLL: Duration = Duration::from_micros(100);
-/// A connection is alone on its shard after this many polls in a row without a poll of another connection.
+/// Busy polling needs this many polls of one connection in a row, which show that the shard's other connections are idle.
 const POLLS_ALONE: u32 = 16;
 /// After this many busy-polled requests in a row, the executor gets to look for other packets and expired timers.
 const REQUESTS_IN_A_ROW: u32 = 4;

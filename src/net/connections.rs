@@ -24,7 +24,7 @@ use super::statistics::{Statistics, add};
 use crate::rpc::slow::{SlowCall, SlowCalls};
 use crate::rpc::waker::WakerSlot;
 
-/// A timer of this length expires after all tasks that are ready have run, and the executor has looked for new packets.
+/// Pause of a connection that has used up the limits of a poll. Any timer lets ready tasks run and the executor check for I/O.
 const LOOK_PAUSE: Duration = Duration::from_micros(1);
 
 /// The connections of one shard. Created on the shard's executor, and given to each [`serve`](super::serve).

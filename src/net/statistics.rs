@@ -21,7 +21,7 @@ pub struct Statistics {
     pub message_sent_bytes: Cell<u64>,
     /// Requests without gRPC, over HTTP/1.1 and HTTP/2.
     pub http_requests: Cell<u64>,
-    /// Connections closed because the client sent too many pings, control frames or resets.
+    /// Connections closed because the client sent too many pings, resets, or frames without useful content.
     pub floods: Cell<u64>,
     /// Connections closed by a timeout.
     pub timeouts: Cell<u64>,

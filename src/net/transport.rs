@@ -162,7 +162,7 @@ impl Transport {
         })
     }
 
-    /// One receive into the thread's buffer.
+    /// Reads at most `bytes_max` bytes from the socket into the thread's buffer, and passes them to `take`.
     fn poll_receive(
         &self,
         context: &mut Context<'_>,

@@ -51,7 +51,7 @@ impl Count {
     }
 }
 
-/// A time of `CLOCK_MONOTONIC`. The steps of the coarse clock would be longer than the smallest histogram buckets.
+/// A time of `CLOCK_MONOTONIC`. `CLOCK_MONOTONIC_COARSE` is too imprecise for the smallest histogram buckets.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Moment(pub Duration);
 

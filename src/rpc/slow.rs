@@ -258,7 +258,7 @@ impl SlowCalls {
     }
 
     fn warn(&self, call: &SlowCall, details: impl Fn() -> Details) {
-        // Warn of a slow apply only for ranges: the shard that applies writes measures and logs those itself.
+        // Warn of a slow apply only for ranges: the log shard measures and logs writes itself.
         if call.method == Method::Range && call.took > self.log.apply {
             let response_bytes = Some(call.response_bytes);
             let details = || Details { response_bytes, ..details() };

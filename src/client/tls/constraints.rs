@@ -178,7 +178,7 @@ fn is_in_network(address: &[u8], network: &[u8]) -> bool {
         && address.iter().zip(base).zip(mask).all(|((own, base), mask)| (own ^ base) & mask == 0)
 }
 
-/// Whether `domain` is `base` or below it. A base with a leading dot has only the names below it, and an empty one has all.
+/// Whether `domain` is `base` or a subdomain of it. A base with a leading dot matches only subdomains, an empty one everything.
 fn is_within(domain: &str, base: &str) -> bool {
     let split = domain.len().checked_sub(base.len()).and_then(|at| domain.split_at_checked(at));
     split.is_some_and(|(labels, end)| {

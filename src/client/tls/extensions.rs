@@ -110,8 +110,8 @@ impl Extensions {
                 let key = found.key_identifier.as_ref();
                 self.issuer_key_id = key.map(|key| key.0.to_vec()).unwrap_or_default();
             }
-            // CRL distribution points, authority key identifier and information access: no rule needs them, and Go reads only a
-            // part, so any DER sequence is accepted.
+            // Accept any DER sequence for CRL distribution points, the authority key identifier and authority information access:
+            // no check depends on them, and Go parses them only in part.
             ("2.5.29.31" | "2.5.29.35" | "1.3.6.1.5.5.7.1.1", _) => {
                 der::sequence(extension.value)?;
             }

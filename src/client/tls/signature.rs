@@ -191,7 +191,7 @@ fn bits(number: &[u8]) -> usize {
     first + 8 * bytes.count()
 }
 
-/// The bits of the curve that `point` is on.
+/// The size in bits of the named curve in an ECDSA key's `parameters`.
 fn curve(parameters: Option<&Any<'_>>, point: &[u8]) -> Result<usize, String> {
     let named = parameters.filter(|value| value.tag() == Tag::Oid);
     let named = named.and_then(|value| value.as_oid().ok());

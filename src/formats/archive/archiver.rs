@@ -65,7 +65,7 @@ impl Archiver {
     }
 
     /// Starts the archiver's thread for an S3 bucket. `state` returns the store's newest published view, and whether the member
-    /// is the leader as of that view.
+    /// leads and that view has all entries of earlier leaders.
     pub fn start_uploading(
         settings: bucket::Settings,
         status: Arc<Status>,

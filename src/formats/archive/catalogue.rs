@@ -235,7 +235,8 @@ impl Catalogue {
         spans
     }
 
-    /// The files that restore `target`: a base snapshot, and the logs after it. `last` is a file that the archive once had.
+    /// The files that restore `target`: a base snapshot, and the logs after it. `last` is the newest file that the member
+    /// recorded at shutdown, to detect that files are missing at the end.
     pub fn plan(
         &self,
         target: Target,

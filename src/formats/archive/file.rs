@@ -138,7 +138,7 @@ pub(super) fn encode_head(
     head
 }
 
-/// Checks that a file's header matches its name, and returns the member that wrote the file.
+/// Checks that a file's header matches its name, and returns the ids in the header. In a bucket, the member id is 0.
 pub(super) fn decode_head(
     head: &[u8; HEAD_BYTES],
     piece: &Piece,

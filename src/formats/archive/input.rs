@@ -26,7 +26,7 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Checks the header of an archive file. Returns a reader of the rest, and the member that wrote the file.
+    /// Checks the header of an archive file. Returns a reader of the rest, and the cluster and member ids in the header.
     pub(super) fn open(
         (path, mut file): (PathBuf, Box<dyn Input>),
         piece: &Piece,
@@ -95,7 +95,7 @@ pub(super) struct LogReader {
 }
 
 impl LogReader {
-    /// Checks the header and trailer of a log file. Returns a reader of its entries, and the member that wrote the file.
+    /// Checks the header and trailer of a log file. Returns a reader of its entries, and the ids in the header.
     pub(super) fn open(
         file: (PathBuf, Box<dyn Input>),
         piece: &Piece,

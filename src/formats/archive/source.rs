@@ -14,7 +14,7 @@ use super::last;
 /// An archive that is open for reading, with the files that it had when it was opened.
 pub struct Source {
     backend: Backend,
-    /// The archive's newest file, as the member recorded it at shutdown. `None` while the member runs.
+    /// The archive's newest file, as the member recorded it at shutdown. `None` while it runs, after a crash, and for a bucket.
     pub(super) last: Option<Piece>,
 }
 

@@ -227,7 +227,7 @@ impl Writer {
 
     /// Starts the archive anew at `view`: begins a base snapshot, and expects the entry after it.
     fn begin(&mut self, view: &View, time: Time, now: Instant) {
-        // Never abandon a base snapshot in progress: if entries came too fast to be archived, none would ever be completed.
+        // Let a base snapshot in progress finish first. Otherwise none would be completed while entries come too fast to archive.
         if view.applied() == Index(0) || self.base.is_some() {
             return;
         }

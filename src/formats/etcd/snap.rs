@@ -112,7 +112,7 @@ pub fn newest(
             Ok(snapshot) if positions.contains(&snapshot.position) => {
                 return Ok((Some(snapshot), damaged));
             }
-            // Skip a `.snap` file that the WAL does not record: etcd has crashed between writing the two.
+            // Skip a `.snap` file that the WAL does not record as committed: etcd has crashed between writing the two.
             Ok(_) => {}
             Err(reason) => damaged.push(Error::Damaged { path, reason }),
         }

@@ -65,7 +65,7 @@ impl Guard {
         Self { limits, second: 0, idle_frames: 0, resets: 0, ping_last: None, ping_strikes: 0 }
     }
 
-    /// Advances the time to `second`, which refills the client's budgets of control frames and resets.
+    /// Advances the time to `second`, which refills the client's budgets of resets and of frames without useful content.
     pub(super) fn set_second(&mut self, second: u64) {
         if second != self.second {
             let passed = u32::try_from(second.saturating_sub(self.second)).unwrap_or(u32::MAX);
@@ -92,7 +92,7 @@ impl Guard {
         Ok(())
     }
 
-    /// Enforces gRPC's least interval between pings. `measures`: the ping may be a bandwidth probe, which is exempt.
+    /// Enforces the minimum interval between pings. `measures`: the ping may be a bandwidth probe, which is exempt.
     pub(super) fn ping(
         &mut self,
         now: Instant,

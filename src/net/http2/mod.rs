@@ -513,7 +513,7 @@ async fn serve_http<S: Service>(
         return gateway::serve(service, settings, client, backlog, connections, request).await;
     }
     add(&connections.statistics().http_requests, 1);
-    // Drop a streamed body: only paths of the JSON gateway have one, and the service does not know those paths.
+    // Drop a streamed body: only the JSON gateway's paths have one, and without the gateway the service does not know them.
     let request = request.map(|body| match body {
         Body::Whole(bytes) => bytes,
         Body::Pieces(_) => Bytes::new(),

@@ -177,8 +177,8 @@ impl Sender {
         written
     }
 
-    /// Appends data to the buffer's last frame, if that is an unsent DATA frame of `stream`. Returns the bytes appended. Some
-    /// clients take many small frames for an attack.
+    /// Appends data to the buffer's last frame, if that is an unsent DATA frame of `stream`. Returns the bytes appended. This
+    /// avoids a frame for each small message, which some clients treat as a flood attack.
     fn join_last_data(&mut self, stream: u32, data: &[u8]) -> usize {
         let Some(LastData { stream: last, at }) = self.last_data else { return 0 };
         if last != stream || at < self.sent {

@@ -30,11 +30,11 @@ use crate::rpc::reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond};
 use crate::rpc::status::{Code, DROPPED, Status};
 use crate::rpc::waker::WakerSlot;
 
-/// Bytes that may be queued for a client before the service has to wait, and the size of a large message's pieces.
+/// Bytes that may be queued for a client before the service has to wait. Also the most protobuf bytes in one converted part.
 const WAITING_BYTES_MAX: usize = 64 * 1024;
-/// The largest unary response that is converted to JSON at once, with etcd's order of fields, without memory pressure.
+/// The largest unary response that is converted to JSON at once, which keeps etcd's order of fields. Memory pressure lowers it.
 const WHOLE_BYTES_MAX: usize = 1 << 20;
-/// The largest stream message that is converted to one chunk of JSON. It is large because some clients take a chunk for a line.
+/// The largest stream message that is converted to one HTTP chunk. It is large because some clients parse each chunk as a line.
 const WHOLE_LINE_BYTES_MAX: usize = 16 << 20;
 /// A message that is converted to JSON at once may take at most the memory budget divided by this number.
 const WHOLE_PART_OF_BUDGET: usize = 32;

@@ -76,8 +76,8 @@ fn find(path: &str) -> Option<&'static Route> {
     routes::find(relative(path)?)
 }
 
-/// Answers a request to the JSON gateway, whose gRPC call `call` starts. The caller adds the CORS headers. Dropping the future,
-/// or the body that it returns, cancels the call.
+/// Answers a request to the JSON gateway. `call` passes the resulting gRPC call to the service. The caller adds the CORS headers.
+/// Dropping the future, or the body that it returns, cancels the call.
 pub async fn serve(
     settings: &Settings<'_>,
     connection: &Connection,

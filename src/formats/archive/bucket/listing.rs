@@ -20,7 +20,7 @@ const BLOCK_BYTES: u64 = 8 << 20;
 pub(in crate::archive) struct Listing {
     pub(super) client: Client,
     pub(in crate::archive) catalogue: Catalogue,
-    /// The sizes of the pieces, by the names of their objects.
+    /// The size in bytes of each object of the archive, by name.
     pub(super) sizes: BTreeMap<String, u64>,
 }
 
@@ -97,7 +97,7 @@ pub(in crate::archive) fn read_identities(
     found.ok_or_else(|| Error::io("read", path)(reason()))
 }
 
-/// Reads an object in blocks, so that a broken connection costs one of them.
+/// Downloads an object in blocks, so that only one block is repeated after a broken connection.
 struct Object {
     client: Client,
     name: String,

@@ -54,7 +54,7 @@ pub struct Settings {
     pub cluster: ClusterId,
     /// Whether the cluster was restored from this bucket, so that it may continue there with another cluster id.
     pub takes_over: bool,
-    /// A file for the timeline that this member has checked, and the first entry that the bucket lacks.
+    /// A local file that records how far the bucket has this member's history: the timeline, and its last entry.
     pub progress: PathBuf,
 }
 
@@ -163,7 +163,8 @@ impl Uploader {
         if seen.leads {
             self.upload(seen)?;
         } else if is_ending {
-            // At a stop, a follower uploads too, even if logs then overlap: the whole cluster may be stopping.
+            // At shutdown a follower uploads too, even if logs then overlap: a stopping leader has transferred its leadership by
+            // now, and the whole cluster may be stopping.
             self.listing.iter().try_for_each(|(listing, _)| self.check_owner(listing, false))?;
             self.upload_logs()?;
         }
@@ -295,7 +296,7 @@ impl Uploader {
         Ok(())
     }
 
-    /// Whether the logs since the span's newest base are long, many or old.
+    /// Whether a new base snapshot is due: the logs after the newest one are too large or too many, or it is too old.
     fn is_base_due(&self, span: &Span, time: Time) -> bool {
         let Some((listing, _)) = &self.listing else { return false };
         let ((base, logs), retention) = (span.files_from(|_| true), self.settings.retention);

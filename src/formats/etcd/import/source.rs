@@ -85,7 +85,7 @@ impl Source {
         Ok(())
     }
 
-    /// Uses the database of a snapshot from the leader, if the member has stopped before it replaced its own database.
+    /// Switches to the `.snap.db` file that the leader sent, if etcd stopped before it replaced its database with that file.
     fn find_database(&mut self, folder: &Path) -> Result<(), Error> {
         let (found, expected) = (self.consistent_index, self.begin);
         if found >= expected {
