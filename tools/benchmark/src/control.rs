@@ -38,8 +38,8 @@ pub(crate) async fn log_in(
     Err(format!("--user: no endpoint responds{reasons}"))
 }
 
-/// The leader, and the endpoints of all members: `given`, and the client URLs in the list of members. The given ones come
-/// first, since they may be the only way to reach a member.
+/// Finds the leader. Also returns the endpoints of all members: first `given`, which may be the only way to reach a member, then
+/// the client URLs from MemberList.
 pub(crate) async fn leader(
     given: &[Endpoint],
     tls: &ClientTls,

@@ -99,7 +99,7 @@ impl Served {
 /// Addresses and settings for connections to other members.
 #[derive(Clone, Debug)]
 pub(crate) struct FailoverPlan {
-    /// All endpoints, also those without connections at the start.
+    /// All endpoints to which a connection may fail over, including those that have no connection at the start.
     pub(crate) places: Vec<(Endpoint, Dial)>,
     pub(crate) target_leader: bool,
     pub(crate) served: Arc<Served>,

@@ -52,7 +52,7 @@ pub(crate) struct Load {
     idle: RefCell<VecDeque<usize>>,
     /// Waker of the task that hands due requests to idle clients. It is woken when a client becomes idle.
     pacer: RefCell<Option<Waker>>,
-    /// There are no further requests.
+    /// The schedule has no further requests, so each connection ends once its calls have finished.
     over: Cell<bool>,
 }
 
@@ -70,7 +70,7 @@ struct Line {
     leaving: Cell<bool>,
     /// The server refuses the token: start no calls before there is a new one.
     expired: Cell<bool>,
-    /// The time since when calls are open and nothing was received.
+    /// Since when the connection has had open calls without receiving anything. Only tracked with `--survive-failover`.
     silent_since: Cell<Option<Instant>>,
 }
 
@@ -91,7 +91,7 @@ enum Ended {
     /// The token has expired, and no call is open.
     Expired,
     Lost(TransportError),
-    /// Calls are open, and nothing was received for too long.
+    /// Calls are open, and nothing was received for `SILENCE_MAX`.
     Silent,
 }
 

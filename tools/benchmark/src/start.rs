@@ -15,7 +15,7 @@ use crate::load::LinePlan;
 /// Maximum number of connections that a thread opens at the same time, so that the server's listen backlog does not overflow.
 const CONNECTING_MAX: usize = 64;
 
-/// Starts all threads at the same time.
+/// A barrier at which the load threads wait, so that all start at the same time.
 pub(crate) struct Gate {
     barrier: Barrier,
     /// A thread could not connect, so none starts.
@@ -39,7 +39,7 @@ impl Gate {
         }
     }
 
-    /// Reports that this thread cannot start.
+    /// Passes the barrier as a thread that cannot start, which cancels the run. Blocks until all threads have arrived.
     pub(crate) fn fail(&self) {
         self.failed.store(true, Ordering::SeqCst);
         self.barrier.wait();

@@ -13,8 +13,8 @@ use urd_base::manual::ManualCommand;
 pub use urd_base::values::duration;
 use urd_base::values::unsigned;
 
-/// Parses the command line. Exits after printing an error or the help. A program with subcommands also gets those of
-/// [`ManualCommand`], which this function runs before it exits.
+/// Parses the command line, or prints the error or the help and exits. Adds the subcommands of [`ManualCommand`] to a binary that
+/// has subcommands. If the user chooses one of them, runs it and exits.
 pub fn parse<C: Parser>() -> C {
     try_parse(std::env::args_os().collect(), |command| command).unwrap_or_else(|error| error.exit())
 }

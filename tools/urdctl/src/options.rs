@@ -15,8 +15,8 @@ const PREFIX: &str = "ETCDCTL_";
 /// Environment variables that set no flag, and yet cause no warning.
 const NO_FLAGS: &[&str] = &["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
-// Collects the arguments of a command that takes none, to refuse them with etcdctl's error. This is no doc comment, because clap
-// would show it as help text.
+// Collects the arguments of a command that takes none, to refuse them with etcdctl's error. Not a doc comment, because clap would
+// show it as help text.
 #[derive(Debug, Args)]
 pub(crate) struct NoArguments {
     #[arg(hide = true)]
@@ -47,7 +47,7 @@ pub(crate) fn parse<C: Parser>(words: Vec<OsString>) -> Result<C, clap::Error> {
     C::from_arg_matches(&accept_go_flags(C::command()).try_get_matches_from(words)?)
 }
 
-/// Makes the environment the default of global flags.
+/// Makes each `ETCDCTL_*` variable the default value of its global flag.
 pub(crate) fn with_environment(command: Command, variables: &BTreeMap<String, String>) -> Command {
     command.mut_args(|arg| match variable_of(&arg).and_then(|name| variables.get(&name)) {
         Some(value) if !value.is_empty() => {

@@ -74,7 +74,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         return Ok(writeln!(out, "HashKV is {hash}; --endpoints compares it with the cluster")?);
     };
     if theirs.compact_revision < restored.store.view().compacted().0 {
-        // The cluster's hash is from before a compaction that the archive has, so request the hash of its current state.
+        // The cluster's hash predates a compaction that the archive has, so request its hash at its newest revision.
         theirs = request_hash(&client, 0)?;
         if theirs.hash_revision != revision {
             let reason = format!("the cluster has compacted revision {revision}: try again");

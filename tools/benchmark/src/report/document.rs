@@ -12,7 +12,7 @@ use urd_tools::report::{Report, latency_histogram};
 pub(super) const BEGIN: &str = "<script type=\"application/json\" id=\"runs\">";
 pub(super) const END: &str = "</script>";
 
-/// Points of a latency [`Curve`] from one percentile to that with one more nine, such as from 99 to 99.9.
+/// Number of points of a latency [`Curve`] per nine of the percentile, such as from p99 to p99.9.
 pub(super) const POINTS_PER_NINE: usize = 40;
 /// The last percentile of a curve is 99.999.
 const NINES_MAX: usize = 5;

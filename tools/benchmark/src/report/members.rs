@@ -92,7 +92,7 @@ impl Watch {
     }
 }
 
-/// The address for an endpoint's metrics: the scheme of `text` with `authority`, which has the port.
+/// The address for an endpoint's `/metrics`: the scheme of `text`, if any, then `host:port`. Unix sockets stay as given.
 fn url(text: &str, authority: &str) -> String {
     match text.split_once("://") {
         _ if text.starts_with("unix") => text.to_owned(),

@@ -21,10 +21,10 @@ use std::path::{Path, PathBuf};
 use timeline::{Latencies, Timeline};
 use urd_tools::grpc::endpoint::Endpoint;
 
-/// The page to write after the run.
+/// The HTML report of `--report`, which is written after the run.
 pub(crate) struct Page {
     file: PathBuf,
-    /// The run to compare with.
+    /// The earlier run that `--report-compare` names.
     other: Option<Run>,
     watch: Watch,
 }

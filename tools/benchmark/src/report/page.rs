@@ -185,7 +185,7 @@ fn row(plots: Vec<String>) -> String {
     }
 }
 
-/// The distribution of latencies, with the most important figures beside it.
+/// Renders the plot of latency by percentile, with the table of key figures beside it.
 fn percentiles_and_figures(runs: &[&Run]) -> String {
     let curves: Vec<(usize, String, String, &Curve)> = runs
         .iter()

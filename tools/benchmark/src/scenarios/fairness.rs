@@ -269,7 +269,7 @@ impl Scenario for Fairness {
                 let (this, there) = (self.clone(), site.clone());
                 puts.push(runtime::spawn_local(async move { this.put(&there, request).await }));
             }
-            // Stop the lists before awaiting the last puts, so that a put that the lists block cannot prolong the run.
+            // Stop the lists first, so that a blocked put cannot prolong the run. Its latency still includes the whole wait.
             listers.finish(&site).await?;
             for put in puts {
                 put.await;

@@ -28,17 +28,17 @@ pub(super) fn delete_op(key: Bytes) -> RequestOp {
     RequestOp { request: Some(request_op::Request::RequestDeleteRange(request)) }
 }
 
-/// True if the key's mod revision is `revision`. 0: the key does not exist.
+/// A compare that holds if the key's mod revision is `revision`. 0: the key does not exist.
 pub(super) fn unchanged_since(key: Bytes, revision: i64) -> Compare {
     compare_mod_revision(key, compare::CompareResult::Equal, revision)
 }
 
-/// True if the key's mod revision is lower than `revision`, or the key does not exist.
+/// A compare that holds if the key's mod revision is lower than `revision`, or the key does not exist.
 pub(super) fn changed_before(key: Bytes, revision: i64) -> Compare {
     compare_mod_revision(key, compare::CompareResult::Less, revision)
 }
 
-/// True if the key's version is `version`. 0: the key does not exist.
+/// A compare that holds if the key's version is `version`. 0: the key does not exist.
 pub(super) fn written_times(key: Bytes, version: i64) -> Compare {
     Compare {
         key,

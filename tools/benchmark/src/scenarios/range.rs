@@ -60,7 +60,7 @@ impl Requests for Range {
     }
 }
 
-/// Reads all pages, each with the request's limit, at the first one's revision.
+/// Reads a range in pages of `request.limit` keys, all at the revision of the first page.
 pub(super) async fn pages(
     site: &Site,
     channel: &Channel,

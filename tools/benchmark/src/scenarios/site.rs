@@ -176,12 +176,12 @@ impl Site {
         channels[nth % channels.len()].clone()
     }
 
-    /// Makes one more connection.
+    /// Opens an additional connection to the server of the thread's first connection.
     pub(crate) async fn another_channel(&self) -> Result<Rc<Channel>, String> {
         self.channel_to(self.dials[0].clone()).await
     }
 
-    /// Makes one more connection, to the `nth` endpoint in use.
+    /// Opens another connection: with `--survive-failover` to endpoint `nth` (round-robin), else to the thread's first server.
     pub(crate) async fn channel_to_endpoint(&self, nth: usize) -> Result<Rc<Channel>, String> {
         let dial = match &self.failover {
             Some(failover) => &failover.places[nth % failover.places.len()].1,
@@ -277,8 +277,8 @@ impl Site {
         self.stopped.set(true);
     }
 
-    /// Runs `operation` for all requests with all clients. It returns the kind of the request, and the time of the
-    /// response or an error.
+    /// Lets all clients of the thread run `operation` for each request, and records the results. `operation` returns the kind of
+    /// the request, and the time of the response or an error.
     pub(crate) async fn drive<F>(self: &Rc<Self>, operation: F)
     where
         F: AsyncFn(&Site, &Client, Arrival) -> (&'static str, Result<Instant, String>) + 'static,

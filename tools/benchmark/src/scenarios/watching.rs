@@ -193,7 +193,7 @@ struct Watcher {
 }
 
 impl Feed {
-    /// Opens this thread's part of `streams` streams. A task for each creates the watchers that `plans` returns for its number.
+    /// Opens this thread's share of the run's watch streams, each in a task that creates the watchers of `plans(stream)`.
     pub(super) fn open_all<P: Iterator<Item = WatcherPlan> + 'static>(
         site: &Rc<Site>,
         writes: &Arc<Writes>,

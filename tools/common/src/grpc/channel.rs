@@ -36,7 +36,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// The outcome of a call.
 #[derive(Debug)]
 pub struct Answer {
-    /// Time of receipt.
+    /// When the response arrived, or the call failed.
     pub at: Instant,
     pub outcome: Result<Response, CallError>,
 }
@@ -44,7 +44,7 @@ pub struct Answer {
 /// A message of a stream.
 #[derive(Debug)]
 pub struct Message {
-    /// Time of receipt.
+    /// When the message arrived.
     pub at: Instant,
     pub bytes: Vec<u8>,
 }

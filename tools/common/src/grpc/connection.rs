@@ -33,7 +33,7 @@ use urd_proto::http2::hpack::{Decoder, Fields, HeaderError};
 
 /// Limit of a header block in several CONTINUATION frames.
 const HEADER_BLOCK_BYTES_MAX: usize = 64 * 1024;
-/// Limit of unsent acknowledgements of PING and SETTINGS. Beyond it, the connection to a server that does not read fails.
+/// Limit of unsent output while no call is open. Beyond it, a PING or SETTINGS fails the connection: the server does not read.
 const ANSWERS_BYTES_MAX: usize = 1024 * 1024;
 
 /// Why a connection cannot continue. All its open calls fail.
@@ -198,12 +198,12 @@ impl<T> Connection<T> {
         self.draining
     }
 
-    /// Moves the calls that have ended since the last call into `finished`, which keeps its capacity.
+    /// Moves the ended gRPC calls into `finished`, a buffer that the caller can reuse.
     pub fn take_finished(&mut self, finished: &mut Vec<Finished<T>>) {
         finished.append(&mut self.finished);
     }
 
-    /// Moves the messages of streams that have arrived since the last call. Messages of one stream are in order.
+    /// Moves the received messages of streaming calls into `messages`. Messages of one stream are in order.
     pub fn take_messages(&mut self, messages: &mut Vec<Arrived>) {
         messages.append(&mut self.arrived);
     }
@@ -392,7 +392,8 @@ impl<T> Connection<T> {
             let mut fields = Fields::new(HEADER_BLOCK_BYTES_MAX);
             Decoder::new(0).decode(block, &mut fields)?;
             let checked = super::status::check_block(&fields, ends, incoming.begun);
-            // Cache a valid header block to skip decoding it next time, except that of a trailers-only response.
+            // Cache a valid block to skip its decoding next time. Trailers-only responses bypass the cache: trailers that are
+            // valid after headers may be invalid without them.
             if checked.is_ok() && (!ends || incoming.begun) {
                 known.clear();
                 known.extend_from_slice(block);

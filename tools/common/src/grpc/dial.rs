@@ -34,7 +34,7 @@ pub struct Dial {
 }
 
 impl Dial {
-    /// A dial without TLS and without a login.
+    /// Connection settings without TLS and without a login.
     #[cfg(test)]
     pub fn plain(address: Address, head: RequestHead, timeout: Duration) -> Dial {
         Dial { address, name: None, head, timeout, encryption: None, login: None }

@@ -31,7 +31,7 @@ const AUTHORITY_BYTES_MAX: usize = 1024;
 type Field<'a> = (usize, &'static str, &'a str);
 
 impl RequestHead {
-    /// The head of calls of `paths` (`/package.Service/Method` each) to `authority` (`host:port`). `None` if the
+    /// Request headers for the gRPC methods `paths` (`/package.Service/Method` each) at `authority` (`host:port`). `None` if the
     /// authority is too long.
     pub fn new(authority: &str, paths: &[&'static str]) -> Option<RequestHead> {
         if authority.len() > AUTHORITY_BYTES_MAX {

@@ -42,7 +42,7 @@ pub enum TransportError {
     Connection(#[from] ConnectionError),
 }
 
-/// A connected stream.
+/// The socket of an HTTP/2 connection, with or without TLS.
 pub struct Transport {
     stream: Stream<TcpStream>,
     /// How many bytes of the connection's output buffer are already written to the socket.
@@ -123,7 +123,7 @@ impl Transport {
     pub async fn open<T>(&mut self, connection: &mut Connection<T>) -> Result<(), TransportError> {
         poll_fn(|cx| {
             while !connection.is_open() {
-                // Only a send error ends the wait for the server's settings. If the socket is full, a later poll sends the rest.
+                // Wait for the server's settings even if the socket's send buffer is full: a later poll sends the rest.
                 if let Poll::Ready(Err(error)) = self.poll_send(cx, connection) {
                     return Poll::Ready(Err(error));
                 }

@@ -200,7 +200,7 @@ pub(crate) fn update(global: &Global, args: &UpdateArgs) -> Result<(), Failure> 
     write(global, "PUT", key, &query, &body(Some(value), args.ttl))?.print(&global.output)
 }
 
-/// Creates or changes a directory. `exists` requires that it exists or that it does not; `None` accepts both.
+/// Creates or changes a directory. `exists` is `prevExist`: `Some(true)` only changes, `Some(false)` only creates.
 pub(crate) fn directory(
     global: &Global,
     args: &DirArgs,

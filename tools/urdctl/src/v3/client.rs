@@ -104,7 +104,7 @@ impl Client {
         })))
     }
 
-    /// A client for this endpoint alone.
+    /// A client with the same settings that connects only to `endpoint`.
     pub(crate) fn only(&self, endpoint: &str) -> Result<Client, Failure> {
         target(endpoint)?;
         let endpoints = vec![endpoint.to_owned()];
@@ -372,7 +372,7 @@ fn no_answer(endpoint: &str, timeout: Option<Duration>, effect: Effect) -> Failu
     ))
 }
 
-/// Added to an error after which the outcome of a call is unknown. Empty for reads.
+/// The warning to append to an error that leaves the outcome of a write unknown. Empty for reads.
 fn unknown_outcome(effect: Effect) -> &'static str {
     match effect {
         Effect::Change => {

@@ -315,7 +315,7 @@ impl GetArgs {
             "VERSION" => SortTarget::Version,
             _ => return Err(Failure::bad_feature(format!("bad sort target {}", self.sort_by))),
         };
-        // Request no sorting for ascending keys: they are in that order anyway, and a sorting server reads beyond the limit.
+        // Keys ascend anyway, so request no sorting: to sort, a server reads all keys before it applies the limit.
         match (target, order) {
             (SortTarget::Key, SortOrder::Ascend) => Ok((target, SortOrder::None)),
             other => Ok(other),

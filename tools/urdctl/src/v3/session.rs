@@ -25,7 +25,7 @@ impl Session {
         Ok(Session { client, lease, renewing })
     }
 
-    /// Waits until the session's lease has expired, or may have. Must not be called again after returning.
+    /// Waits until the session's lease has expired, or may have. Panics if it is awaited again after that.
     pub(crate) async fn lost(&mut self) {
         (&mut self.renewing).await.ok();
     }
@@ -76,7 +76,7 @@ async fn try_to_renew(client: &Client, id: i64) -> Result<pb::LeaseKeepAliveResp
     let mut responses = client.stream(&LEASE_KEEP_ALIVE, requests, false).await?;
     let failed = |status| Broken::Status(client.endpoint(), status);
     let response = responses.message().await.map_err(failed)?;
-    // Dropping the sender closes the stream, so it must wait until the response has arrived.
+    // Drop the sender only after the response has arrived, because dropping it closes the stream.
     drop(sender);
     response
         .ok_or_else(|| failed(tonic::Status::unavailable("the stream ended without a response")))

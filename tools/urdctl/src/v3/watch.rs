@@ -134,7 +134,7 @@ fn request(words: Vec<OsString>, flags: &Flags) -> Result<pb::WatchCreateRequest
         None => bytes::Bytes::new(),
     };
     if key.is_empty() {
-        // No key is empty, so watch from the first possible key instead.
+        // etcd has no empty key, so watch from the first possible key instead.
         key = bytes::Bytes::from_static(b"\0");
     }
     Ok(pb::WatchCreateRequest {

@@ -50,6 +50,7 @@ use urd_tools::runtime::{self, Timer};
 /// TTL of the leases of Event objects: an hour, plus the time during which new objects share a lease.
 const LEASE_TTL_SECONDS: i64 = 60 * 60 + LEASE_SHARED_FOR.as_secs() as i64;
 const LEASE_SHARED_FOR: Duration = Duration::from_secs(60);
+/// Maximum number of Event objects that share a lease.
 const LEASE_OBJECTS_MAX: u64 = 1000;
 /// Maximum number of attempts at one conditional write. The second should succeed, as each object has one writer at a time.
 const ATTEMPTS_MAX: usize = 10;
@@ -93,8 +94,8 @@ fn optimistic(key: Bytes, revision: i64, operation: RequestOp) -> TxnRequest {
 }
 
 impl Part {
-    /// Runs `transaction`. Returns its revision, or the key's mod revision if the condition failed, and the time of the
-    /// response.
+    /// Runs `transaction`. Returns `Ok(its revision)`, or `Err(the key's mod revision)` if the compare failed, together with the
+    /// time of the response.
     async fn transact(
         &self,
         client: &Client,

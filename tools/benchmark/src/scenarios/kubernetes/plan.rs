@@ -101,7 +101,7 @@ impl Operation {
     }
 }
 
-/// How all objects are read.
+/// Whether a list reads the objects in pages or over RangeStream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Listing {
     Pages,

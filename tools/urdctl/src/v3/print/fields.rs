@@ -27,7 +27,7 @@ pub(super) fn header(printer: Printer, header: &Header) -> String {
     let header = header.unwrap_or_default();
     let mut text = id(printer, "ClusterID", header.cluster_id);
     text += &id(printer, "MemberID", header.member_id);
-    // Omit a revision of 0, which responses have that are not about keys.
+    // Omit the revision if it is 0, as in responses that are not about keys.
     if header.revision > 0 {
         text += &line("Revision", header.revision);
     }

@@ -25,6 +25,7 @@ use crate::output::print;
 
 /// Most changes in one transaction: a server's default `--max-txn-ops`.
 const CHANGES_MAX: usize = 128;
+/// Most bytes in a transaction of several changes: below a server's default `--max-request-bytes`.
 const BYTES_MAX: usize = 1 << 20;
 /// Suffixes of the error texts that a smaller transaction may avoid. After these errors the server has changed nothing.
 const REFUSALS: [&str; 3] =
@@ -106,7 +107,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes `changes` in one transaction. If that fails, bisects them, and skips the single keys that cannot be written.
+    /// Writes `changes` in one transaction. After a failed compare or one of `REFUSALS`, bisects them and skips the keys at
+    /// fault. Returns any other error.
     async fn write_together(&mut self, changes: &[Change]) -> Result<(), Failure> {
         let mut parts = vec![changes];
         while let Some(part) = parts.pop() {
