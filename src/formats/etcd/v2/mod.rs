@@ -17,6 +17,7 @@
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
+use urd_base::limits::NUMBER_MAX;
 use urd_store::v2::{Counts, Ends, Event};
 
 pub(crate) mod events;
@@ -52,6 +53,9 @@ impl<'a> Contents<'a> {
     pub fn read(json: &'a [u8]) -> Result<Self, Malformed> {
         let Parts { root, watcher_hub, current_index: index, stats } =
             serde_json::from_slice(json).map_err(Malformed::new)?;
+        if index > NUMBER_MAX {
+            return Err(Malformed::new(format!("CurrentIndex {index} is out of range")));
+        }
         let events = watcher_hub.map(|hub| hub.events(index)).unwrap_or_default();
         let count = |name: &str| stats.get(name).copied().unwrap_or_default();
         let ends = |name| Ends {

@@ -110,6 +110,7 @@ fn events_without_an_order_are_omitted() {
 fn invalid_stores_are_refused() {
     for (from, to) in [
         (r#""CurrentIndex":9"#, r#""CurrentIndex":-1"#),
+        (r#""CurrentIndex":9"#, r#""CurrentIndex":18446744073709551615"#),
         (r#""Path":"/1/a""#, r#""Path":"/1/b""#),
         (r#""ExpireTime":"2033-05-18T03:33:20.5Z""#, r#""ExpireTime":"soon""#),
         (r#""Children":{}"#, r#""Children":[]"#),
