@@ -80,7 +80,7 @@ async fn serve_open<S: Service>(
 ) {
     let Open { connections, control, .. } = &open;
     let common_name = common_name(&stream, listener);
-    let client = Rc::new(Client { address, common_name, connection: connections.next_number() });
+    let client = Rc::new(Client { address, common_name, connection: open.number });
     let transport = Transport::new(stream, Rc::clone(connections), Rc::clone(control));
     let scope = listener.scope;
     match recognize(&transport, control).await {

@@ -150,12 +150,7 @@ impl Connections {
         let key = self.controls.borrow_mut().insert(Rc::clone(&control));
         self.statistics.open.set(self.statistics.open.get() + 1);
         add(&self.statistics.accepted, 1);
-        Open { connections: Rc::clone(self), control, key }
-    }
-
-    /// The number of a new connection, from 1 on.
-    pub(super) fn next_number(&self) -> u64 {
-        self.statistics.accepted.get()
+        Open { connections: Rc::clone(self), control, key, number: self.statistics.accepted.get() }
     }
 
     /// The time since the start in units of [`Options::tick`], as of the last check of timeouts.
@@ -314,6 +309,8 @@ impl Alarm {
 pub(super) struct Open {
     pub(super) connections: Rc<Connections>,
     pub(super) control: Rc<Control>,
+    /// Distinguishes the connections of one shard, from 1 on.
+    pub(super) number: u64,
     key: usize,
 }
 

@@ -124,6 +124,7 @@ impl Control {
                 Some(pinged) => passed(pinged, options.keepalive_timeout),
                 None => {
                     if !options.keepalive_interval.is_zero()
+                        && !options.keepalive_timeout.is_zero()
                         && passed(self.received.get(), options.keepalive_interval)
                     {
                         self.pinged.set(Some(tick));
@@ -144,5 +145,23 @@ impl Control {
         self.close.set(true);
         self.wake();
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_keepalive_timeout_of_zero_keeps_a_silent_client() {
+        for (seconds, is_closed) in [(0, false), (20, true)] {
+            let keepalive_timeout = Duration::from_secs(seconds);
+            let options = Options { keepalive_timeout, ..Options::default() };
+            let control = Control::new(0);
+            control.enter(Phase::Http2, 0);
+            let day = options.ticks(Duration::from_hours(24));
+            assert!(!control.times_out(&options, day));
+            assert_eq!(control.times_out(&options, 2 * day), is_closed);
+        }
     }
 }

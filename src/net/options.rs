@@ -22,6 +22,7 @@ pub struct Options {
     /// `--grpc-keepalive-interval`: the server pings a connection that was silent for this long. Zero: never.
     pub keepalive_interval: Duration,
     /// `--grpc-keepalive-timeout`: the server closes a connection that stays silent for this long after a ping.
+    /// Zero turns the pings off.
     pub keepalive_timeout: Duration,
     /// `--grpc-keepalive-min-time`: the shortest interval between pings of a client.
     pub keepalive_min_time: Duration,

@@ -92,9 +92,12 @@ impl Service for Toy {
     async fn http(
         self: &Rc<Self>,
         _: Scope,
-        _: &Rc<crate::rpc::Client>,
+        client: &Rc<crate::rpc::Client>,
         request: Request<Bytes>,
     ) -> Response<Body> {
+        if request.uri().path() == "/connection" {
+            return Response::new(Body::Whole(client.connection.to_string().into()));
+        }
         if request.uri().path() == "/wait" {
             until(|| self.http_released.get()).await;
         }

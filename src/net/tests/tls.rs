@@ -69,6 +69,23 @@ fn calls_of_any_size_are_answered() {
 }
 
 #[test]
+fn connections_whose_handshakes_overlap_have_their_own_numbers() {
+    const REQUEST: &[u8] = b"GET /connection HTTP/1.1\r\nConnection: close\r\n\r\n";
+    with_tls(Options::default(), |server, config| async move {
+        let first = server.raw().await;
+        let second = server.encrypted(Arc::clone(&config)).await;
+        let name = ServerName::try_from("127.0.0.1").unwrap();
+        let first = Stream::connect(first, config, name).await.unwrap();
+        for (mut stream, number) in [(first, "\n1"), (second, "\n2")] {
+            stream.write_all(REQUEST).await.unwrap();
+            let mut response = String::new();
+            stream.read_to_string(&mut response).await.unwrap();
+            assert!(response.ends_with(number), "{response}");
+        }
+    });
+}
+
+#[test]
 fn a_port_can_serve_clients_with_and_without_tls() {
     const REQUEST: &[u8] = b"GET /a HTTP/1.1\r\nConnection: close\r\n\r\n";
     let (identity, config) = server_and_client();
