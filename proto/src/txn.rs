@@ -20,7 +20,7 @@ pub const DEEP: usize = 50;
 /// Field number of `RequestOp.request_txn` and `ResponseOp.response_txn`.
 const NESTED_FIELD: u32 = 4;
 
-/// A message that can contain messages of its own type: `TxnRequest` or `TxnResponse`.
+/// A message that can be nested in itself: `TxnRequest` or `TxnResponse`.
 pub trait Nesting: Message + Default {
     type Op: Message + Default;
     /// The numbers of the fields that are lists of operations.

@@ -1,4 +1,4 @@
-//! What a shard records about a request. The writer thread makes a line of it.
+//! A shard's audit record of a request. The writer thread makes a line of it.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;

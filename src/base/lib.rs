@@ -1,4 +1,4 @@
-//! What all other crates share: ids, errors, limits, versions, URLs, and the text forms of Go and of flags.
+//! The common types of all other crates: ids, errors, limits, versions, URLs, and the text forms of Go and of flags.
 //!
 //! | modules | what they have |
 //! |---|---|

@@ -190,7 +190,7 @@ impl Leases {
         let Some((shard, keys)) = self.forwarded.try_remove(number) else { return };
         let responses = match responses.len() == keys.len() {
             true => responses,
-            // Without the leader's responses, clients are told to retry: renewing a lease twice does no harm.
+            // Without the leader's responses, clients are asked to retry: renewing a lease twice does no harm.
             false => vec![Err(Unavailable::LeaderChanged); keys.len()],
         };
         world.respond(shard, Response::Leases(keys.into_iter().zip(responses).collect()));

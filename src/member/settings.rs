@@ -1,4 +1,4 @@
-//! What a member is configured with.
+//! The settings of a member.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What waits for raft: proposals for their outcome, and reads for their index.
+//! The requests that wait for raft: proposals for their outcome, and reads for their index.
 
 use std::time::Instant;
 

@@ -110,7 +110,7 @@ impl Shared {
             let text = format!("this is a member of cluster {own}, not of {other}");
             return Err((RefusalReason::Cluster, text));
         }
-        // A removed sender is told so before `hello.to` is checked: it may be dialling another removed member's URL, now reused.
+        // Notify a removed sender before `hello.to` is checked: it may be dialling another removed member's URL, now reused.
         if is_member && self.handler.was_removed(hello.from) {
             let text = format!("member {} was removed from the cluster", hello.from);
             return Err((RefusalReason::Removed, text));

@@ -20,7 +20,7 @@ pub(super) fn refusal(status: StatusCode, text: impl Into<String>) -> Refusal {
 }
 
 impl Refusal {
-    /// An HTTP 500 error. As in etcd, the client is not told the cause.
+    /// An HTTP 500 error. As in etcd, the response does not name the cause.
     pub(super) fn internal() -> Self {
         refusal(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error")
     }

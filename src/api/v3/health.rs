@@ -24,7 +24,7 @@ fn response(is_incomplete: bool) -> HealthCheckResponse {
     HealthCheckResponse { status: status.into() }
 }
 
-/// Answers `Health.Check`. Only the empty service name, which stands for the whole server, is known.
+/// Answers `Health.Check`. Only the empty service name, which represents the whole server, is known.
 pub fn check<N: State>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
     if !decode::<HealthCheckRequest>(message)?.service.is_empty() {
         return Err(Status::new(Code::NotFound, "unknown service"));

@@ -32,7 +32,7 @@ const DEFRAGMENTED_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval at which a call checks whether its scrub has ended.
 const SCRUBBED_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Serves `Defragment`, `Hash`, `HashKV`, `MoveLeader` and `Scrub`, each in a task of its own, since they take long.
+/// Serves `Defragment`, `Hash`, `HashKV`, `MoveLeader` and `Scrub`, each in a separate task, since they take long.
 pub(super) fn call<N: Node>(node: &Rc<N>, method: Method, message: Bytes, reply: Box<dyn Reply>) {
     let working = Rc::clone(node);
     node.spawn(async move {

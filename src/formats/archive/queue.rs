@@ -36,7 +36,7 @@ impl Needed {
     }
 
     fn get(&self) -> Option<Index> {
-        // The value 0 stands for `None`, since no entry has index 0.
+        // The value 0 means `None`, since no entry has index 0.
         Some(Index(self.0.load(Relaxed))).filter(|index| index.0 > 0)
     }
 }

@@ -191,7 +191,7 @@ impl Node {
         PageId(u64_at(self.cell(index), CHILD_AT))
     }
 
-    /// Number of live user keys that cell `index` stands for: those beneath a branch's child, or 0 or 1 in a leaf.
+    /// Number of live user keys that cell `index` represents: those beneath a branch's child, or 0 or 1 in a leaf.
     #[inline]
     pub(super) fn weight(&self, index: usize) -> u64 {
         match self.kind() {

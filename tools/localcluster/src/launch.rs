@@ -53,7 +53,7 @@ impl Cluster {
         command
             .args(self.arguments(nth))
             .current_dir(&self.dir)
-            // A process group of its own keeps Ctrl-C in the terminal from reaching the member.
+            // A separate process group keeps Ctrl-C in the terminal from reaching the member.
             .process_group(0);
         let child = command.spawn().map_err(Failure::at(&program))?;
         let process = Process::of_child(child.id(), &program);

@@ -1,4 +1,4 @@
-//! What nodes, events and requests share: paths, times, and the error of a malformed store.
+//! Common parts of v2's nodes, events and requests: paths, times, and the error of a malformed store.
 
 use std::fmt;
 

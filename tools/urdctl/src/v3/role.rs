@@ -156,7 +156,7 @@ fn span(
     }
     let open = Bytes::from_static(b"\0");
     if key.is_empty() {
-        // An empty key stands for `\0`, the first possible key. With `--prefix` or `--from-key` the range has all keys.
+        // An empty key means `\0`, the first possible key. With `--prefix` or `--from-key` the range has all keys.
         let end = if range.prefix || range.from_key { open.clone() } else { Bytes::new() };
         return Ok((open, end));
     }

@@ -1,4 +1,4 @@
-//! What all threads share: the flags, the operation of each request, and how objects are listed.
+//! The plan that all threads share: the flags, the operation of each request, and how objects are listed.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
