@@ -27,7 +27,7 @@ pub trait Nesting: Message + Default {
     const OPS_FIELDS: &[u32];
     /// The list of operations with this field number, which is one of `OPS_FIELDS`.
     fn ops(&mut self, field: u32) -> &mut Vec<Self::Op>;
-    /// Takes the transaction out of an operation. An empty one if the operation has none.
+    /// Takes the nested transaction out of `op`. Returns an empty transaction if `op` is another kind of operation.
     fn take(op: &mut Self::Op) -> Self;
     fn into_op(self) -> Self::Op;
 }

@@ -40,7 +40,7 @@ struct Period {
     clients: Counts,
 }
 
-/// The call counts of each shard's last finished sampling period.
+/// Each shard's call counts by key prefix and by client, from its last finished sampling period.
 #[derive(Debug)]
 pub struct Busiest(Vec<ArcSwapOption<Period>>);
 
@@ -94,12 +94,12 @@ impl Counts {
     }
 }
 
-/// Samples the calls of one shard.
+/// Samples one shard's calls, to find the busiest key prefixes and clients.
 #[derive(Debug)]
 pub struct Sampler {
     busiest: Arc<Busiest>,
     shard: usize,
-    /// Calls until the next sample.
+    /// Countdown of the shard's calls until the next one is sampled.
     left: Cell<u32>,
     open: RefCell<Open>,
 }

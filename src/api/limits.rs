@@ -27,7 +27,7 @@ pub struct Limits {
     pub gateway: bool,
     /// `--enable-v2`.
     pub v2: bool,
-    /// `--enable-v2=true` was given: v3's authentication does not guard the v2 API.
+    /// Whether `--enable-v2` was set to true explicitly, not by default. Then v3's authentication does not guard the v2 API.
     pub is_v2_open: bool,
     /// `--v2-history`: how many events of the v2 API are kept for watches.
     pub v2_history: u64,

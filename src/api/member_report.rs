@@ -25,10 +25,10 @@ pub struct MemberReport {
     /// The leader that the member follows; 0 if it knows none.
     #[prost(uint64, tag = "4")]
     pub leader: u64,
-    /// Bytes of the file with the data.
+    /// Size of the member's store in bytes, including its free space.
     #[prost(uint64, tag = "5")]
     pub bytes: u64,
-    /// Used bytes of the file with the data.
+    /// Size of the member's store in bytes, without its free space.
     #[prost(uint64, tag = "6")]
     pub bytes_in_use: u64,
     /// `--quota-backend-bytes`; negative: no quota.
@@ -51,7 +51,7 @@ pub struct MemberReport {
     pub version: String,
     #[prost(bool, tag = "11")]
     pub is_disk_full: bool,
-    /// Damage in the member's files that is not repaired yet.
+    /// Describes the unrepaired damage in the member's files. Empty if none is known.
     #[prost(string, tag = "21")]
     pub damage: String,
     #[prost(message, optional, tag = "22")]
@@ -63,7 +63,7 @@ pub struct MemberReport {
 pub struct UpkeepReport {
     #[prost(bool, tag = "1")]
     pub is_scrubbing: bool,
-    /// Time of the last scrub that has found no damage.
+    /// Unix time, in seconds, of the last scrub of the member's files that found no damage. 0: never.
     #[prost(uint64, tag = "2")]
     pub scrubbed: u64,
     /// Unix time, in seconds, at which the member last repaired damaged files. 0: never.
@@ -79,7 +79,7 @@ pub struct UpkeepReport {
     /// Age of the newest state that can be restored from the backup archive, in seconds.
     #[prost(uint64, tag = "7")]
     pub archive_age: u64,
-    /// Time up to which all changes of a migration's source are copied. Only the leader updates it.
+    /// Unix time, in seconds, up to which a migration has copied all changes of its source. Only the leader updates it.
     #[prost(uint64, tag = "8")]
     pub caught_up: u64,
 }
@@ -99,7 +99,7 @@ pub struct MemberReports {
 }
 
 impl MemberReports {
-    /// Returns the known reports, and requests newer ones. There are none at first.
+    /// Returns the cached status reports of the members, and requests a refresh. Empty until the first refresh.
     pub fn get(&self) -> Arc<Vec<Reported>> {
         self.is_wanted.store(true, Relaxed);
         self.known.load_full()

@@ -125,7 +125,7 @@ pub trait Watching: State {
     fn set_watched(&self, next: Revision);
 }
 
-/// A read of the store whose duration is a metric.
+/// The kinds of store reads whose durations are recorded in the metrics.
 #[derive(Clone, Copy, Debug)]
 pub enum Measured {
     Range { is_success: bool },
@@ -135,9 +135,9 @@ pub enum Measured {
 
 /// Maintenance of this member, and its metrics.
 pub trait Upkeep: Tasks {
-    /// Starts to defragment the member's file. Returns a number for [`Upkeep::defragmented`].
+    /// Starts to defragment the member's store. Returns a number with which [`Upkeep::defragmented`] polls for the result.
     fn defragment(&self) -> u64;
-    /// Whether the defragmentation with this number has succeeded. `None` until it has ended.
+    /// Whether the defragmentation for which `defragment` returned `number` has succeeded. `None` until it has ended.
     fn defragmented(&self, number: u64) -> Option<bool>;
     /// The hash that a revision had when it was compacted. Only the last compactions are known.
     fn compaction_hash(&self, revision: i64) -> Option<HashKv>;
@@ -151,9 +151,9 @@ pub trait Upkeep: Tasks {
     fn snapshot_ended(&self, number: u64);
     /// Counts a health check: one of `/livez` or `/readyz`, or `/health`.
     fn count_check(&self, endpoint: &'static str, check: &'static str, passes: bool);
-    /// The newest reports of all members. There are none until shortly after the first call.
+    /// The newest status report of each member. A call requests newer ones, so there are none until shortly after the first call.
     fn member_reports(&self) -> Arc<Vec<Reported>>;
-    /// The samples of the load after a time in milliseconds of Unix time, the oldest first.
+    /// The request rates and put latencies sampled later than `after` (Unix time in milliseconds), the oldest first.
     fn samples(&self, after: i64) -> Vec<Sample>;
     /// The text of `/metrics`.
     fn metrics(&self) -> String;

@@ -6,11 +6,11 @@ use urd_store::Response;
 /// Numbers of operations by kind, for the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Operations {
-    /// Puts, including those in transactions.
+    /// Number of puts, including those in transactions.
     pub puts: u64,
-    /// Deletions, including those in transactions.
+    /// Number of `DeleteRange` operations, including those in transactions.
     pub deletes: u64,
-    /// Transactions, including nested ones.
+    /// Number of transactions, including nested ones.
     pub txns: u64,
     /// Ranges inside transactions. Standalone `Range` calls are not included.
     pub ranges: u64,

@@ -57,7 +57,7 @@ pub fn cost(command: &Command) -> u64 {
     }
 }
 
-/// Upper bound of a request's cost, for `--max-request-bytes` and `--max-txn-ops`.
+/// The most bytes that one request can count against the quota, given `--max-request-bytes` and `--max-txn-ops`.
 pub fn cost_max(request_bytes: usize, txn_ops: usize) -> u64 {
     (request_bytes as u64).saturating_add(KEY_COST.saturating_mul(txn_ops.max(1) as u64))
 }

@@ -24,7 +24,7 @@ pub struct Sample {
     pub stages: [Option<[f32; 2]>; 5],
 }
 
-/// A ring of samples. All shards share it.
+/// The last hour of request rates and put latencies, for the web console's plots. All shards share it.
 #[derive(Debug, Default)]
 pub struct Samples(Mutex<VecDeque<Sample>>);
 

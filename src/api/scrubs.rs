@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 pub struct ScrubState {
     /// Description of the first damage that this process has found in the member's files.
     pub damage: Option<String>,
-    /// The damage is in an index file, whose content is derived from other files.
+    /// Whether the damage found in the member's files is in an index file, whose content is derived from other files.
     pub is_index_damaged: bool,
     /// Sequence number of the newest scrub that was requested. The fields `begun` and `ended` use the same numbers.
     requested: u64,

@@ -19,7 +19,7 @@ fn is_change(method: Method) -> bool {
     match method {
         Method::Put
         | Method::DeleteRange
-        // Read-only transactions are filtered out later, when the request is decoded.
+        // Every `Txn` counts as a change here. Read-only ones are dropped from the audit log once their request is decoded.
         | Method::Txn
         | Method::Compact
         | Method::LeaseGrant

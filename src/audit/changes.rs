@@ -13,7 +13,7 @@ use urd_store as store;
 use super::fields::Fields;
 use crate::rpc::Method;
 
-/// The JSON fields of a call; `None` if it has only read. `response` has the first bytes of the response, if there was one.
+/// The JSON fields of a call's audit line; `None` for a read-only call. `response` has the response's first bytes, if any.
 pub(super) fn describe(method: Method, message: &Bytes, response: &[u8]) -> Option<String> {
     let mut fields = Fields::default();
     // A request that cannot be decoded still gets an audit line, with its error but without details.
@@ -90,7 +90,7 @@ fn add(
     Ok(true)
 }
 
-/// Adds the fields of changes of members, users and roles.
+/// Adds the audit line's JSON fields for a call that changes members, users or roles.
 fn add_administration(
     fields: &mut Fields,
     method: Method,
@@ -219,7 +219,7 @@ fn add_writes(writes: &mut String, operations: &[pb::RequestOp]) {
     }
 }
 
-/// Protobuf's tag of a response's header: field 1, length-delimited. `SECOND_NUMBER_TAG` is field 2 as a varint.
+/// The protobuf tag of `header` in etcd's responses: field 1, length-delimited. `SECOND_NUMBER_TAG` is field 2 as a varint.
 const HEADER_TAG: u8 = 0x0a;
 const SECOND_NUMBER_TAG: u8 = 0x10;
 
@@ -236,7 +236,7 @@ pub(super) fn revision(response: &[u8]) -> Option<i64> {
     Some(header(response)?.0.revision)
 }
 
-/// Field 2 of a response, if it is a number other than zero.
+/// Decodes protobuf field 2 of a response as a varint: `deleted`, a lease's `ID`, or `succeeded`. `None` if it is absent or 0.
 fn second_number(response: &[u8]) -> Option<u64> {
     decode_varint(&mut header(response)?.1.strip_prefix(&[SECOND_NUMBER_TAG])?).ok()
 }

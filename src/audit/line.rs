@@ -56,7 +56,7 @@ pub(super) fn write(lines: &mut String, record: &Record) {
     lines.extend(["{", &fields.0, "}\n"]);
 }
 
-/// Returns the line that reports lost lines. `error` is the write error, or `None` if the file was written too slowly.
+/// Formats a notice that `lost` audit lines were dropped. `error` is the write error, or `None` if writing was too slow.
 pub(super) fn of_lost_lines(lost: u64, error: Option<&io::Error>) -> String {
     let mut fields = Fields::default();
     fields.text("ts", &time(SystemTime::now())).plain("lost", lost);

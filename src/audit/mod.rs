@@ -34,7 +34,7 @@ pub use self::writer::Status;
 use self::writer::{QUEUED_BYTES_MAX, Writer};
 use crate::logging::{Rotation, Sink};
 
-/// How long the end of the process waits until the last lines are written.
+/// How long an exiting process waits for the queued audit records to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The audit log of a member. All shards share it.
@@ -67,7 +67,7 @@ impl AuditLog {
         self.0.push(record.bytes(), |records| records.push(record));
     }
 
-    /// Waits a moment until the last lines are written.
+    /// Waits until the queued audit records are written, for `FLUSH_TIMEOUT` at most.
     pub fn flush(&self) {
         if !self.0.flush(FLUSH_TIMEOUT) {
             tracing::warn!("the last lines of the audit log were not written in time");

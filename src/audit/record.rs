@@ -41,9 +41,9 @@ pub(super) enum AuditedRequest {
 
 #[derive(Debug)]
 pub(super) enum Outcome {
-    /// The first bytes of the response, and their number.
+    /// A gRPC call has succeeded: a buffer with the first bytes of its response, and the length used.
     Done([u8; RESPONSE_BYTES], usize),
-    /// The v2 API's index after the change.
+    /// A v2 request has succeeded, with this v2 index after its change.
     DoneV2(u64),
     /// The request has failed with this error text.
     Refused(Cow<'static, str>),
@@ -79,7 +79,7 @@ impl Record {
         Self { time: SystemTime::now(), actor, request, outcome }
     }
 
-    /// The memory that the record takes in the queue.
+    /// Bytes of memory that this record takes while it is queued for the audit log's writer thread.
     pub(super) fn bytes(&self) -> usize {
         let text = match &self.request {
             AuditedRequest::Call(_, message) => message.len(),

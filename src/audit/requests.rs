@@ -39,7 +39,7 @@ pub fn begin(
 }
 
 impl Entry {
-    /// Writes the line of a request that has its response.
+    /// Queues the audit record of a v2 request, with the outcome that `response` shows.
     pub fn end(mut self, response: &Response<Body>) {
         let outcome = if response.status().is_success() {
             Outcome::DoneV2(index(response.headers()))

@@ -16,12 +16,12 @@ use crate::logging::Sink;
 pub(super) const QUEUED_BYTES_MAX: usize = 16 << 20;
 /// How long the writer thread lets records accumulate before it writes a batch.
 const GATHER: Duration = Duration::from_millis(10);
-/// Bytes of lines that are written at once.
+/// Buffered audit lines are written to the file as soon as they reach this size.
 const WRITE_BYTES: usize = 256 << 10;
 /// Least time between two warnings about lost audit lines in the member's log.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Counters for the metrics.
+/// Numbers of written and of lost audit lines, for the metrics.
 #[derive(Debug, Default)]
 pub struct Status {
     /// Lines written to the file.
@@ -35,7 +35,7 @@ pub(super) struct Writer {
     path: PathBuf,
     sink: Sink,
     status: Arc<Status>,
-    /// When the last warning was logged.
+    /// When the last warning about lost audit lines was logged.
     warned: Option<Instant>,
     /// Formatted audit lines that are not yet written to the file.
     text: String,

@@ -20,7 +20,7 @@ pub struct Authenticator {
     simple: RefCell<SimpleTokens>,
     verified: RefCell<Verified>,
     pub passwords: Passwords,
-    /// `--bcrypt-cost`.
+    /// The bcrypt cost of new password hashes, from `--bcrypt-cost`.
     pub bcrypt_cost: u32,
     refusals: Refusals,
 }
@@ -34,18 +34,18 @@ pub enum Proof {
     User(Arc<str>),
     /// A user, and the auth revision at which its token was signed.
     UserAt(Arc<str>, u64),
-    /// The token may have been assigned by an entry that this shard does not know yet.
+    /// The simple token is not known, but may come from a login that has not reached this shard yet.
     Unknown,
     /// The token is malformed, expired or forged, or of a kind that this member does not accept.
     Invalid,
 }
 
-/// The time of a request.
+/// The current time on the monotonic clock and the wall clock, to check whether a token has expired.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
     /// The time on the monotonic clock.
     pub instant: Instant,
-    /// Seconds of Unix time.
+    /// The current Unix time in seconds, against which the expiry of a JWT is checked.
     pub unix: u64,
 }
 
@@ -114,8 +114,8 @@ impl Authenticator {
         }
     }
 
-    /// Whether a rejected request may be logged at `now`, in seconds. Returns the number of requests that were not
-    /// logged since the last one.
+    /// Rate limit for logging rejected requests. `None` if too many were logged in the second `now`; otherwise the number of
+    /// rejections that were suppressed since the last logged one.
     pub fn may_log_refusal(&self, now: u64) -> Option<u64> {
         self.refusals.admit(now)
     }

@@ -59,7 +59,7 @@ pub enum KeyError {
     #[error("--auth-token: sign-method={algorithm} needs {needed}")]
     Missing {
         algorithm: &'static str,
-        /// The settings that the algorithm needs.
+        /// The key options of `--auth-token` that the signing algorithm needs, such as `priv-key=FILE`.
         needed: &'static str,
     },
     #[error(
@@ -80,7 +80,7 @@ pub struct Claims {
     pub until: u64,
 }
 
-/// Signs and verifies tokens.
+/// Signs and verifies JSON Web Tokens with the keys of `--auth-token`.
 pub struct Jwt {
     algorithm: Algorithm,
     ttl: Duration,
@@ -101,7 +101,7 @@ enum Signing {
     Ed25519(Ed25519KeyPair),
 }
 
-/// Hides the keys.
+/// Keeps the signing and verification keys out of debug output.
 impl fmt::Debug for Jwt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Jwt").field("algorithm", &self.algorithm).finish_non_exhaustive()
@@ -109,7 +109,7 @@ impl fmt::Debug for Jwt {
 }
 
 impl Jwt {
-    /// Reads the keys and checks that they belong together.
+    /// Reads the key files of `--auth-token`, and checks that the public and the private key are a pair.
     pub fn load(options: &JwtOptions) -> Result<Self, KeyError> {
         let algorithm = options.algorithm;
         let private = options.private_key.as_deref().map(|path| read("priv-key", path));
@@ -182,7 +182,7 @@ fn parse(part: &str) -> Option<Value> {
 fn second(claims: &Value, name: &str, default: u64) -> Option<u64> {
     match claims.get(name) {
         None => Some(default),
-        // Numbers out of range are clamped.
+        // The cast clamps a claim that is negative or too large to the range of `u64`.
         Some(value) => value.as_u64().or_else(|| value.as_f64().map(|value| value as u64)),
     }
 }
@@ -360,7 +360,7 @@ impl Verified {
     }
 }
 
-/// Hides the tokens.
+/// Prints only the number of cached tokens, because tokens are secrets.
 impl fmt::Debug for Verified {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} tokens", self.0.len())

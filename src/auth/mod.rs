@@ -33,14 +33,14 @@ pub enum Tokens {
     None,
     /// Tokens that expire when they are not used for `ttl`.
     Simple {
-        /// `--auth-token-ttl`.
+        /// Time without use after which a simple token expires (`--auth-token-ttl`).
         ttl: Duration,
     },
     Jwt(Arc<Jwt>),
 }
 
 impl Tokens {
-    /// Reads the keys that `options` names.
+    /// Sets up the kind of tokens that `--auth-token` selects. For JWT, this reads the key files.
     pub fn load(options: &TokenOptions) -> Result<Self, KeyError> {
         Ok(match options {
             TokenOptions::None => Self::None,

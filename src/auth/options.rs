@@ -8,23 +8,23 @@ const JWT_TTL_DEFAULT: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// `--auth-token`.
+    /// `--auth-token`: the kind of token that a login returns.
     pub tokens: TokenOptions,
-    /// `--bcrypt-cost`.
+    /// `--bcrypt-cost`: the work factor for hashing passwords.
     pub bcrypt_cost: u32,
 }
 
-/// The kind of tokens, with its settings.
+/// The kind of auth token that a login returns, with its settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenOptions {
-    /// `--auth-token=`: no tokens.
+    /// An empty `--auth-token`: the member issues no auth tokens.
     None,
-    /// `--auth-token=simple`.
+    /// `--auth-token=simple`: opaque tokens that expire when they are not used.
     Simple {
-        /// `--auth-token-ttl`: lifetime after the last use.
+        /// `--auth-token-ttl`: how long a simple token stays valid after its last use.
         ttl: Duration,
     },
-    /// `--auth-token=jwt,...`.
+    /// `--auth-token=jwt,...`: signed JSON Web Tokens.
     Jwt(JwtOptions),
 }
 
@@ -33,11 +33,11 @@ pub enum TokenOptions {
 pub struct JwtOptions {
     /// The setting `sign-method` of `--auth-token`.
     pub algorithm: Algorithm,
-    /// `pub-key`: a file. Enough to verify tokens.
+    /// `pub-key` of `--auth-token`: the file with the public key, which is enough to verify JWTs.
     pub public_key: Option<PathBuf>,
-    /// `priv-key`: a file. Needed to sign tokens.
+    /// `priv-key` of `--auth-token`: the file with the key that signs JWTs.
     pub private_key: Option<PathBuf>,
-    /// `ttl`: lifetime of a new token.
+    /// `ttl` of `--auth-token`: how long a JWT is valid after it is signed.
     pub ttl: Duration,
     /// Unknown settings. As in etcd, they are ignored with a warning.
     pub unknown: Vec<String>,
@@ -55,7 +55,7 @@ macro_rules! algorithms {
             /// All signing algorithms that etcd accepts.
             pub const ALL: &'static [Self] = &[$(Self::$name,)+];
 
-            /// The name in the header of a token.
+            /// The algorithm's name in the field `alg` of a JWT's header, such as `RS256`.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$name => $text,)+

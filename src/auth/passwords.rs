@@ -14,7 +14,7 @@ use std::rc::{Rc, Weak};
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 
-/// Passwords of one shard that may wait for the bcrypt thread at the same time.
+/// Most passwords that one shard may queue for hashing or comparison on the bcrypt thread.
 const WAITING_MAX: usize = 64;
 const KNOWN_MAX: usize = 1024;
 const KNOWN_SECONDS: u64 = 300;
@@ -39,7 +39,7 @@ struct Known {
     until: u64,
 }
 
-/// Hides the passwords.
+/// Keeps the cached password hashes out of debug output.
 impl fmt::Debug for Passwords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Passwords").field("waiting", &self.waiting).finish_non_exhaustive()

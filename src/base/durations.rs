@@ -83,7 +83,7 @@ impl<const N: usize> Clone for Histogram<N> {
     }
 }
 
-/// Attempts at an operation, such as sending a snapshot.
+/// Metrics of an operation, such as sending a snapshot: durations of successes, and counts of failed and running attempts.
 #[derive(Clone, Debug)]
 pub struct Attempts<const N: usize> {
     /// Durations of the successful attempts.
@@ -93,7 +93,7 @@ pub struct Attempts<const N: usize> {
 }
 
 impl<const N: usize> Attempts<N> {
-    /// `bounds` are those of the histogram of successful attempts, in ascending order.
+    /// Creates empty metrics. `bounds` are the ascending bucket bounds for the durations of successful attempts.
     pub fn new(bounds: &'static [Duration; N]) -> Self {
         Self { succeeded: Histogram::new(bounds), failed: 0, under_way: 0 }
     }

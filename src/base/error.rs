@@ -114,7 +114,7 @@ pub enum Rejected {
     /// A login of a user that has no password, or a hashed password that is not base64.
     #[error("authentication failed, password was given for no password user")]
     NoPasswordUser,
-    /// A grant without a permission.
+    /// A `RoleGrantPermission` request whose `perm` field is missing.
     #[error("permission not given")]
     PermissionNotGiven,
     /// The user's roles do not allow the request.
@@ -138,7 +138,7 @@ pub enum Rejected {
     /// Users or roles have changed since the caller's credentials were verified.
     #[error("revision of auth store is old")]
     AuthOldRevision,
-    /// A write while the cluster copies another one.
+    /// A client's write while this cluster copies another cluster's data in a migration.
     #[error("the cluster is being migrated and takes no writes of its own")]
     Migrating,
     /// A step of a migration while there is no migration.
@@ -175,7 +175,7 @@ pub enum Unavailable {
     LeaderFailed,
     #[error("request timed out, leader transfer took too long")]
     TransferTimedOut,
-    /// Too many requests are waiting.
+    /// The member is overloaded: it has reached a limit on waiting requests or their memory.
     #[error("too many requests")]
     TooManyRequests,
     /// The quota is used up.
@@ -189,7 +189,7 @@ pub enum Unavailable {
     /// A membership change while not all members are connected.
     #[error("unhealthy cluster")]
     Unhealthy,
-    /// A learner to promote that lags.
+    /// A request to promote a learner that has not caught up with the leader's log.
     #[error("can only promote a learner member which is in sync with leader")]
     LearnerNotReady,
     /// This member is a learner, and learners do not serve this request.

@@ -9,7 +9,7 @@ macro_rules! number {
         pub struct $name(pub $inner);
 
         impl $name {
-            /// The number after this one.
+            /// The next higher index, term, revision or page id.
             #[must_use]
             pub const fn next(self) -> Self {
                 Self(self.0 + 1)

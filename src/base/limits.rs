@@ -71,7 +71,7 @@ pub const CATCH_UP_BYTES_MAX: usize = 512 * MIB;
 pub const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
 /// Memory of unwritten changes after which a checkpoint begins.
 pub const CHECKPOINT_HEAP_BYTES: u64 = 64 * MIB as u64;
-/// Memory of unwritten changes after which a checkpoint begins: a sixteenth of the limit, at most [`CHECKPOINT_HEAP_BYTES`].
+/// Bytes of unwritten changes in memory that trigger a checkpoint: `memory_limit / 16`, at most [`CHECKPOINT_HEAP_BYTES`].
 pub const fn checkpoint_heap_bytes(memory_limit: u64) -> u64 {
     let bytes = memory_limit / 16;
     if bytes < CHECKPOINT_HEAP_BYTES { bytes } else { CHECKPOINT_HEAP_BYTES }
@@ -138,7 +138,7 @@ pub const PEER_SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
 pub const PEER_SNAPSHOT_RESUME_MAX: Duration = Duration::from_secs(60);
 /// Pause before the first attempt to reconnect to a peer. It doubles after each failure.
 pub const PEER_RETRY_MIN: Duration = Duration::from_millis(25);
-/// Longest pause between attempts to reconnect.
+/// Longest pause between attempts to reconnect to a peer.
 pub const PEER_RETRY_MAX: Duration = Duration::from_secs(1);
 
 /// Whether a member has so many shards that its log shard is the bottleneck for writes. If so, that shard leaves connections to
@@ -156,7 +156,7 @@ pub const RESPONSE_STALL_MAX: Duration = Duration::from_secs(5 * 60);
 /// A snapshot download is cancelled if its client reads no chunk for this long: the download keeps old store files on the disk.
 pub const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(5 * 60);
 
-/// Bytes that are hashed before the shard does other work.
+/// Bytes of the store that one step of `Hash` or `HashKV` reads. A shard does other work between the steps.
 pub const HASH_SLICE_BYTES: usize = 256 * 1024;
 /// How often the counters of the traffic between members are copied for `/metrics`.
 pub const PEER_COUNT_INTERVAL: Duration = Duration::from_secs(1);

@@ -26,7 +26,7 @@ pub fn explain(path: &Path, error: &(dyn Error + 'static)) -> String {
         }
         Ok(true) => format!("`chown {user}:{group} {shown}`, or start as user {owner}"),
         Ok(false) => format!("create {shown} with the owner {user}, or start as user {owner}"),
-        // Suggest `chown` if the parent is the user's own: root may once have started the server on this user's directory.
+        // Suggest `chown` if this user owns the inaccessible directory's parent: root may once have run the server there.
         Err(_) if is_own(parent) => {
             format!("`chown -R {user}:{group} {}`, or start as user {owner}", parent.display())
         }

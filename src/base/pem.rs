@@ -31,19 +31,19 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// The intact blocks of a file.
+/// A parsed PEM file. Damaged blocks are left out.
 pub struct File<'a> {
     pub bytes: &'a [u8],
     pub blocks: Vec<Block>,
-    /// Why a block was skipped. The text does not quote the file, which may contain a private key.
+    /// Why a PEM block was skipped, if one was. The text does not quote the file, which may contain a private key.
     pub damage: Option<&'static str>,
 }
 
 pub struct Block {
     pub label: String,
-    /// Lines such as `DEK-Info: ...`, which old files have.
+    /// The PEM block's header lines, such as the `DEK-Info: ...` of a key with legacy encryption.
     pub headers: Vec<String>,
-    /// The decoded bytes. The parser collects base64 here until the block has ended.
+    /// The PEM block's decoded bytes. Until the `END` line, the parser collects the base64 text here.
     pub contents: Vec<u8>,
 }
 
@@ -84,7 +84,7 @@ impl<'a> File<'a> {
     }
 }
 
-/// The contents of the first block that is not empty, whatever its label is. Its lines may be indented.
+/// Decodes the first non-empty PEM block in `bytes`, whatever its label is. Its lines may be indented.
 pub fn first_block(bytes: &[u8]) -> Option<Vec<u8>> {
     let text = String::from_utf8_lossy(bytes).lines().map(str::trim).collect::<Vec<_>>().join("\n");
     let blocks = File::parse(text.as_bytes()).blocks.into_iter();

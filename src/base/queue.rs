@@ -23,11 +23,11 @@ struct State<T> {
     items: Vec<T>,
     /// Size of the items that were pushed and not released yet.
     size: usize,
-    /// The size at which a push must end the writer's pause.
+    /// Total size of the queued items at which a push wakes the writer thread from `Queue::pause`.
     wake_size: Option<usize>,
     /// Pushes that found the queue full since the last [`Queue::take`].
     lost: u64,
-    /// Set by a push, and cleared when the thread has written everything.
+    /// Whether the writer thread has work: set by a push, and cleared once the thread has written all items.
     is_busy: bool,
     is_ending: bool,
 }
@@ -53,7 +53,7 @@ impl<T: Send + 'static> Queue<T> {
         Ok(queue)
     }
 
-    /// Lets `append` add items of this size. Returns false, and counts one loss, if they do not fit.
+    /// Lets `append` queue items of total `size`. If they exceed the capacity, counts one dropped push and returns false.
     pub fn push(&self, size: usize, append: impl FnOnce(&mut Vec<T>)) -> bool {
         let mut state = self.lock();
         let size = state.size + size;
@@ -91,7 +91,8 @@ impl<T: Send + 'static> Queue<T> {
         self.lock().is_ending
     }
 
-    /// Blocks the writer until there are items or lost pushes. Call it after writing all taken items. Returns whether it waited.
+    /// Blocks the writer thread until there is a new push, even one that the full queue has dropped. Call it after writing all
+    /// taken items. Returns whether it waited.
     pub fn wait(&self) -> bool {
         let mut state = self.lock();
         let is_idle = state.items.is_empty() && state.lost == 0;
@@ -110,7 +111,7 @@ impl<T: Send + 'static> Queue<T> {
         drop(self.changed.wait_timeout_while(state, time, |it| it.size < size && !it.is_ending));
     }
 
-    /// Swaps all items with the empty `batch`. Returns the number of lost pushes.
+    /// Moves all items into `batch`, which must be empty. Returns how many pushes the full queue dropped since the last call.
     pub fn take(&self, batch: &mut Vec<T>) -> u64 {
         let mut state = self.lock();
         mem::swap(batch, &mut state.items);

@@ -6,12 +6,12 @@
 use std::path::Path;
 use std::{env, fs};
 
-/// Runs the commands of one script.
+/// Runs the commands of one test script, a file of commands with their expected output.
 pub trait Runner {
     /// Returns the output of a command, given by its lines.
     fn run(&mut self, command: &[&str]) -> String;
 
-    /// Runs checks after the last command.
+    /// Runs the final assertions, after the test script's last command.
     fn finish(self);
 }
 

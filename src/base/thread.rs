@@ -11,7 +11,7 @@ pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<Joi
     Builder::new().name(name.to_owned()).spawn(work)
 }
 
-/// The result of [`Work`].
+/// The boxed return value of a [`Work`] closure that ran on another thread.
 pub type Output = Box<dyn Any + Send>;
 /// Work for another thread, with a result of any type.
 pub type Work = Box<dyn FnOnce() -> Output + Send>;

@@ -128,7 +128,7 @@ pub struct CipherSuite {
     number: u16,
 }
 
-/// The suites that rustls implements.
+/// The cipher suites of `--cipher-suites` that rustls implements.
 #[rustfmt::skip]
 const SUPPORTED: &[CipherSuite] = &[
     suite("TLS_AES_128_GCM_SHA256", 0x1301),
@@ -186,7 +186,7 @@ impl CipherSuite {
         SUPPORTED.contains(&self)
     }
 
-    /// The number that IANA has assigned.
+    /// The cipher suite's number in IANA's registry.
     pub fn number(self) -> u16 {
         self.number
     }

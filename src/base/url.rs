@@ -135,7 +135,7 @@ pub fn are_equivalent(urls: &[Url], others: &[Url]) -> bool {
     normalized(urls) == normalized(others)
 }
 
-/// Checks the peer URLs of a member. Keeps their order and duplicates.
+/// Validates a member's peer URLs, and returns them in the given order, with any duplicates.
 ///
 /// # Errors
 /// The list is empty or too long, or a URL is invalid.

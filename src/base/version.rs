@@ -54,11 +54,11 @@ pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
 /// End of the error text for files, entries and snapshots of a newer release, so that operators do not take them for damaged.
 pub const NEWER: &str = "written by a newer version: start that one; delete nothing";
 
-/// A protocol version.
+/// A version of the protocol between members. It covers frames, log entries, the store's records and files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub u8);
 
-/// The version of a new cluster, before the leader raises it.
+/// The protocol version with which a new cluster starts, before its leader raises the cluster version.
 pub const FIRST: Version = Version(2);
 
 /// The highest protocol version of the previous release; update it at each release. A member that has never started is expected
@@ -77,7 +77,7 @@ pub enum Feature {
     Authentication,
     /// A migration from another cluster: requests that copy its changes, and the record of the progress.
     Migration,
-    /// The entry that enables or cancels a downgrade, and its record.
+    /// Support for the log entry that enables or cancels a cluster downgrade, and for its record in the store.
     Downgrade,
     /// Forwarded proposals carry a term, and the leader of any other term drops them. So a follower knows when a proposal was not
     /// applied, and can propose it again.
@@ -95,11 +95,11 @@ pub enum Feature {
     DeepTransactions,
     /// A flag on v2 writes without credentials, so that the store rejects them once v3's authentication is enabled.
     GuestsOfV2,
-    /// A flag on entries that were converted from etcd's log. A cluster that starts on etcd's data has this feature at once.
+    /// Support for log entries flagged as converted from etcd's log. A cluster that starts on etcd's data has it at once.
     EntriesOfEtcd,
     /// Snapshots for other members that consist of the files of the engine.
     FileSnapshots,
-    /// The entry that ends a migration whose source is lost (`urd_store::mirror::Failover`).
+    /// Support for the log entry that ends a migration without contacting the source cluster (`urd_store::mirror::Failover`).
     Failover,
 }
 

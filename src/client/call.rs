@@ -59,7 +59,7 @@ pub struct Link<T> {
 }
 
 impl<T> Link<T> {
-    /// A link without a token.
+    /// Wraps `channel`, a connection to `target`. Calls carry no auth token until one is set.
     pub fn new(target: T, channel: Channel, response_bytes_max: usize) -> Link<T> {
         let grpc = Grpc::new(channel)
             .max_decoding_message_size(response_bytes_max)
@@ -67,12 +67,12 @@ impl<T> Link<T> {
         Link { target, metadata: Metadata::default(), since: Instant::now(), number: 0, grpc }
     }
 
-    /// Sets a token that was just requested.
+    /// Stores a new auth token for calls on this connection, and records the current time as the time of the login.
     pub fn set_token(&mut self, token: Option<Bytes>) {
         (self.metadata.token, self.since) = (token, Instant::now());
     }
 
-    /// Waits until the connection accepts a call.
+    /// Waits until the connection can take another gRPC call, and returns the client with which to make it.
     async fn ready(&self) -> Result<Grpc<Channel>, Status> {
         let mut grpc = self.grpc.clone();
         grpc.ready().await.map_err(|error| Status::from_error(Box::new(error)))?;
@@ -100,7 +100,7 @@ impl<T> Link<T> {
         Ok(grpc.unary(metadata.request(request), path, ProstCodec::default()).await?.into_inner())
     }
 
-    /// Opens a stream in both directions, without a timeout.
+    /// Starts a bidirectional streaming call of the gRPC method `path`, without a timeout.
     pub async fn streaming<Q: Message + 'static, A: Message + Default + 'static>(
         &self,
         path: &'static str,
@@ -119,7 +119,7 @@ impl<T> Link<T> {
         self.unary("/etcdserverpb.Maintenance/Status", &self.metadata, pb::StatusRequest {}).await
     }
 
-    /// Requests a token. `None` if authentication is not enabled.
+    /// Logs in with `Auth.Authenticate`, and returns the auth token. `None` if authentication is not enabled.
     pub async fn authenticate(
         &self,
         login: pb::AuthenticateRequest,
@@ -149,7 +149,7 @@ pub fn needs_login(message: &str, has_password: bool) -> bool {
     }
 }
 
-/// An error and its sources, the first cause last.
+/// Iterates over `error` and its chain of sources, down to the root cause.
 pub fn causes<'a>(
     error: &'a (dyn Error + 'static),
 ) -> impl Iterator<Item = &'a (dyn Error + 'static)> {

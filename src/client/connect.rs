@@ -30,7 +30,7 @@ use urd_base::url::Url;
 use crate::call::causes;
 use crate::tls::{self, Stream};
 
-/// Time for a connection and its TLS handshake.
+/// Timeout of the connection and TLS handshake with which `verified` checks one endpoint's certificate.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_BYTES: usize = 16 << 10;
 /// The error if the server closes the connection during the TLS handshake.

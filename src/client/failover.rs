@@ -28,14 +28,14 @@ use crate::raw::Raw;
 const LOGINS_MAX: usize = 10;
 /// Maximum age of the token for a new stream. etcd checks the token only when the stream sends a request.
 const TOKEN_AGE_MAX: Duration = Duration::from_secs(5);
-/// The resolution of tokio's timers. As in etcdctl, a shorter timeout is over before the request is sent.
+/// As in etcdctl, a call with a timeout below this fails before its request is sent. It is the resolution of tokio's timers.
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
 
 /// Which endpoints a client accepts, how it logs in, and how it reports failures.
 // The futures stay on one thread, so they need not be `Send`.
 #[allow(async_fn_in_trait)]
 pub trait Policy {
-    /// An endpoint.
+    /// Identifies one of the cluster's endpoints that the client can connect to.
     type Target: Clone;
     type Error;
     /// Pause after all endpoints have failed, and before a refused read is repeated.
@@ -58,10 +58,10 @@ pub trait Policy {
         skipped: &[(Self::Target, String)],
     ) -> Result<(), Self::Error>;
 
-    /// The error if no endpoint can be used in time. `reasons` is empty if the first round has not ended.
+    /// The error if no endpoint can be used in time. `reasons` has each endpoint's failure, or is empty until all were tried.
     fn unreachable(&self, reasons: &[(Self::Target, String)]) -> Self::Error;
 
-    /// Whether [`Policy::log_in`] gets a new token.
+    /// Whether the client has a password, with which [`Policy::log_in`] can get a new auth token.
     fn has_password(&self) -> bool;
 
     /// Requests a token, within a timeout. `None` without a user, or if authentication is not enabled.
@@ -81,7 +81,7 @@ pub trait Policy {
     /// Runs when the client gives up its current connection.
     fn report_leaving(&self, _link: &Link<Self::Target>, _reason: &str) {}
 
-    /// Runs each time that a connection breaks during a read. `breaks` counts these times, and an error ends the call.
+    /// Decides whether to repeat a read whose connection has broken `breaks` times so far. An error ends the call instead.
     fn check_repeat(
         &self,
         _link: &Link<Self::Target>,
@@ -96,7 +96,7 @@ pub trait Policy {
 pub enum Unusable<E> {
     /// This endpoint has failed for the given reason. Another endpoint may work.
     Endpoint(String),
-    /// The call ends with this error, for example after a wrong password.
+    /// An error that ends the call without trying other endpoints, for example a wrong password.
     Refused(E),
 }
 
@@ -117,12 +117,12 @@ pub enum Failed<P: Policy> {
 pub enum Timeout {
     /// One deadline for all attempts, including connecting. Until then, a read is also repeated after a temporary error.
     Deadline(Instant),
-    /// No new round over the endpoints begins once `connect` has passed. `response` is the timeout of each attempt.
+    /// Two timeouts: `connect` is checked each time that all endpoints have failed, `response` limits each attempt of a call.
     Each { connect: Duration, response: Option<Duration> },
 }
 
 impl Timeout {
-    /// Runs one attempt. `None` after the timeout.
+    /// Runs one attempt of a call within this timeout. `None` if it times out.
     pub async fn limit<T>(self, attempt: impl Future<Output = T>) -> Option<T> {
         match self {
             Timeout::Deadline(deadline) => within(deadline, attempt).await,
@@ -140,7 +140,7 @@ pub(crate) async fn within<T>(deadline: Instant, work: impl Future<Output = T>) 
     tokio::time::timeout_at(deadline.into(), work).await.ok()
 }
 
-/// The current connection, which the tasks of one thread share.
+/// A connection to one of a cluster's endpoints, which moves to the next one on failure. The tasks of one thread share it.
 pub struct Failover<P: Policy> {
     pub policy: P,
     /// Index of the connected endpoint, or of the one to try first, modulo the number of endpoints.
@@ -150,7 +150,7 @@ pub struct Failover<P: Policy> {
     links: Cell<u64>,
     /// Held during a connection attempt or a login, so that waiting calls share its result.
     connecting: Mutex<()>,
-    /// Why the endpoints have failed in the last round.
+    /// Each endpoint's connection error, from the last time that all endpoints failed. Cleared once one is connected.
     reasons: RefCell<Vec<(P::Target, String)>>,
 }
 
@@ -248,7 +248,7 @@ impl<P: Policy> Failover<P> {
         self.link(timeout).await
     }
 
-    /// Tries the endpoints in rounds. `None` if a round fails after `timeout`.
+    /// Tries the endpoints in turn until one connects. `None` if all have failed and `timeout` has passed.
     async fn connect(&self, timeout: Duration) -> Option<Result<Link<P::Target>, P::Error>> {
         let begin = Instant::now();
         let _connecting = self.connecting.lock().await;

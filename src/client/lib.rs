@@ -95,7 +95,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Reads the certificates and starts the thread. The first call connects.
+    /// Reads the TLS certificates of `source` and starts the client's thread. Connects only at the first request.
     ///
     /// # Errors
     /// A file cannot be used, or the thread cannot be started.
@@ -324,7 +324,7 @@ fn ended() -> Status {
     Status::unavailable("the client for etcd has ended")
 }
 
-/// The two ends of a stream's requests.
+/// Creates the request channel of a streaming call: a sender for the caller, and the stream that tonic reads.
 fn requests<Q: Send + 'static>() -> (Requests<Q>, impl Stream<Item = Q> + Send + 'static) {
     let (sender, receiver) = mpsc::unbounded_channel();
     let later = stream::unfold(receiver, async |mut receiver| {

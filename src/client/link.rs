@@ -35,7 +35,7 @@ const OUTCOME_UNKNOWN: &str = "; it is not known whether the request was carried
 /// The reason why the endpoint of a learner is not used.
 pub const LEARNER: &str = "it is a learner";
 
-/// Pause after all endpoints have failed.
+/// Pause before the client tries again after a failure, such as when no endpoint was usable.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 const UNTRUSTED: &str = "its certificate is from a CA that is not trusted";
 const NO_RESPONSE: &str = "no response in time";
@@ -44,7 +44,7 @@ const REFUSED_BY_LEARNER: &str = "rpc not supported for learner";
 
 /// Status text of a member without a leader. The request has changed nothing.
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
-/// HTTP/2 flow-control window of one stream of a [client that passes on calls](super::Client::start_passing).
+/// HTTP/2 flow-control window of each stream of a [client that forwards calls](super::Client::start_passing) for a proxy.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// HTTP/2 flow-control window of a forwarding client's connection. It is never exhausted, so streams do not block each other.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
@@ -90,9 +90,9 @@ pub(super) struct ServerPolicy {
     login: Option<pb::AuthenticateRequest>,
     /// The flag for the file with trusted CAs, which the error about an untrusted certificate names.
     ca_flag: &'static str,
-    /// Whether all streams share one connection.
+    /// Whether this client forwards calls for a proxy. If so, all its streams share one connection.
     passes: bool,
-    /// Cluster of the first endpoint that responded.
+    /// The cluster id that endpoints must have to be used: by default that of the first endpoint that responded.
     cluster: Cell<Option<u64>>,
     timing: Timing,
 }
@@ -190,7 +190,7 @@ impl ServerPolicy {
         self.skips_learners() && status.message().ends_with(REFUSED_BY_LEARNER)
     }
 
-    /// Adds the flag for trusted CAs to the error about an untrusted certificate.
+    /// If `reason` is an untrusted server certificate, appends a hint that names the command-line flag for the CA file.
     fn explain(&self, reason: String) -> String {
         match &*reason {
             UNTRUSTED => format!("{reason} ({} names the file with trusted CAs)", self.ca_flag),
@@ -313,7 +313,7 @@ impl Endpoints {
         }
     }
 
-    /// Gives up an endpoint where a stream cannot be opened.
+    /// Stops using `link` after a stream could not be opened on it. Returns the `Unavailable` status for the caller.
     pub(super) fn lost(&self, link: &Link, reason: &str) -> Status {
         self.leave(link, reason);
         Status::unavailable(format!("etcd at {}: {reason}", link.target.url))
@@ -415,7 +415,7 @@ pub(super) fn reason(status: &Status) -> String {
     status.source().map_or_else(|| status.message().to_owned(), innermost)
 }
 
-/// The first cause: for example `Connection refused` instead of `transport error`.
+/// The text of an error's root cause, such as `Connection refused` instead of `transport error`.
 fn innermost(error: &(dyn Error + 'static)) -> String {
     match causes(error).find_map(Failure::of) {
         Some(Failure(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer))) => {

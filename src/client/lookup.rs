@@ -10,12 +10,12 @@ use tokio::sync::oneshot;
 
 use crate::tls::{Names, Resolver, check_remote};
 
-/// Concurrent lookups of this process. More would wait for the same name servers.
+/// Limit of concurrent DNS lookups in this process. Further ones fail at once: they would wait for the same name servers.
 const LOOKUPS_MAX: usize = 64;
 
 static LOOKUPS: AtomicUsize = AtomicUsize::new(0);
 
-/// Counts a lookup until its thread ends.
+/// Counts a DNS lookup against `LOOKUPS_MAX` until the lookup's thread ends.
 struct LookupPermit;
 
 impl LookupPermit {

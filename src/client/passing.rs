@@ -36,7 +36,7 @@ impl Client {
         self.run_while_wanted(passing).await.map(|Raw(response)| response)
     }
 
-    /// Passes on a streaming call. If the stream cannot be opened, its first message is the error.
+    /// Forwards a client's streaming gRPC call to the cluster. An error in opening it arrives as the first item of the responses.
     pub fn pass_stream(
         &self,
         path: &'static str,
@@ -93,7 +93,7 @@ impl Endpoints {
             // A request that the member has refused without effect can go to the next endpoint.
             let is_unusable = self.policy.is_for_another(&status);
             if is_unusable || status.message().starts_with(TIMED_OUT) {
-                // Move to the next endpoint: this member may be partitioned from its cluster.
+                // Switch to the next endpoint: the member that failed this call may be partitioned from its cluster.
                 self.leave(&link, status.message());
             }
             let may_repeat = is_read(path) && status.code() == Code::Unavailable;

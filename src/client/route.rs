@@ -42,7 +42,7 @@ pub fn route(
 }
 
 fn proxy_for(url: &Uri, proxy: &str, exceptions: &str) -> Option<Intercept> {
-    // The matcher does not know `*.example.com`, and applies `*` only to names.
+    // Rewrite the wildcards of `NO_PROXY`: `Matcher` does not support `*.example.com`, and its `*` omits IP addresses.
     let exceptions = exceptions.split(',').map(|exception| match exception.trim() {
         "*" => "*,0.0.0.0/0,::/0",
         other => other.trim_start_matches('*'),

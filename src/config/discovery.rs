@@ -38,7 +38,7 @@ pub enum Discovery {
     Registry(Box<Registry>),
 }
 
-/// The SRV records of the members.
+/// Settings for finding the initial members through SRV records in DNS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Domain {
     /// `--discovery-srv`: the domain whose SRV records name the members.

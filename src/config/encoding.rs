@@ -2,7 +2,7 @@
 //!
 //! A byte-order mark tells the encoding. Without it, a zero byte next to the first character means UTF-16.
 
-/// Returns the text without the byte-order mark.
+/// Decodes a configuration file from UTF-8 or UTF-16, and drops its byte-order mark.
 ///
 /// # Errors
 /// The line number of the first invalid bytes, and a text with advice.

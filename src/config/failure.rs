@@ -31,7 +31,7 @@ pub enum Failure {
     /// A flag without a name, or with too many dashes.
     #[error("bad flag syntax: {0}")]
     FlagSyntax(String),
-    /// The last flag has no value.
+    /// The command line ends with a flag that needs a value.
     #[error("flag needs an argument: -{0}")]
     MissingValue(&'static str),
     /// A value with invalid syntax or out of range.
@@ -58,7 +58,7 @@ pub enum Failure {
         path: PathBuf,
         /// Line number, counted from 1.
         line: usize,
-        /// The error, and how to correct it.
+        /// Why the configuration file is invalid, and how to correct it.
         reason: String,
     },
     /// Flags without an effect in this version. They are errors because ignoring them would cost security or data.
@@ -69,7 +69,7 @@ pub enum Failure {
         /// Why the flags are refused, and what to use instead.
         why: &'static str,
     },
-    /// Values that contradict each other or are out of range.
+    /// Values of flags contradict each other or are out of range. Holds the whole error text.
     #[error("{0}")]
     Invalid(String),
 }
@@ -79,7 +79,7 @@ pub(super) fn did_you_mean(prefix: &str, nearest: Option<&str>) -> String {
     nearest.map(|name| format!("; did you mean {prefix}{name}?")).unwrap_or_default()
 }
 
-/// Returns a list such as `--a, --b (from ETCD_B)`.
+/// Lists `flags` and where they were set, for an error message: `--a, --b (from ETCD_B)`.
 fn named(flags: &[(&str, Origin)]) -> String {
     let names = flags.iter().map(|(name, origin)| format!("--{name}{}", origin.suffix()));
     names.collect::<Vec<_>>().join(", ")

@@ -8,14 +8,14 @@ use super::gates::{
 };
 use super::settings::Settings;
 
-/// The value of a gate that has an effect, set by its name or by `AllAlpha`. `None` if it is not set.
+/// The value of `gate` in `--feature-gates`, by its name or by `AllAlpha`; `None` if unset. Not for gates that Urd ignores.
 pub(super) fn value(settings: &Settings, gate: &str) -> Result<Option<bool>, Failure> {
     let gates = settings.read("feature-gates", parse)?;
     let all = gates.get(ALL_ALPHA).filter(|_| gate != AUTO_PROMOTE);
     Ok(gates.get(gate).or(all).copied())
 }
 
-/// Whether a gate that has an effect is set to true.
+/// Whether `--feature-gates` sets `gate` to true. Not for gates that Urd ignores.
 pub(super) fn is_on(settings: &Settings, gate: &str) -> Result<bool, Failure> {
     Ok(value(settings, gate)? == Some(true))
 }

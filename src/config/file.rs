@@ -71,7 +71,7 @@ const SECTIONS: &[(&str, &str)] = &[
     ("experimental-snapshot-catch-up-entries", "experimental-snapshot-catchup-entries"),
 ];
 
-/// Parts of names that have to do with security. An unknown key with one of them is an error.
+/// Substrings that mark a configuration key as relevant to security. An unknown key with one is an error, not a warning.
 const SECURITY: &[&str] = &["tls", "cert", "auth", "security", "key-file", "ca-file"];
 
 pub(super) fn read(

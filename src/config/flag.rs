@@ -12,7 +12,7 @@ pub(super) enum Kind {
     Bool,
     Unsigned,
     Integer,
-    /// A number of milliseconds, without a unit.
+    /// The flag's value is a plain number, such as `100`, which means milliseconds.
     Milliseconds,
     Duration,
     /// A duration that may begin with days, such as `7d`.
@@ -110,7 +110,7 @@ impl Group {
     }
 }
 
-/// The effect of a flag in this version. All except `Used` give a warning or an error with the reason.
+/// How Urd treats a flag: uses it, maps it to its replacement, ignores it with a warning, or refuses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Support {
     Used {

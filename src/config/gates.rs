@@ -27,7 +27,7 @@ pub(super) enum Effect {
 
 const TTLS: &str = "the remaining TTLs of leases are always saved";
 
-/// The gates of etcd 3.7 and [`AUTO_PROMOTE`], with their stages.
+/// The feature gates of etcd 3.7, and [`AUTO_PROMOTE`]: (name, maturity such as `ALPHA`, effect in Urd).
 #[rustfmt::skip] // Keeps the form of a table.
 pub(super) const GATES: &[(&str, &str, Effect)] = &[
     (ALL_ALPHA, "ALPHA", Used("Turns on CompactHashCheck, InitialCorruptCheck and SetMemberLocalAddr.")),

@@ -81,7 +81,7 @@ fn shown_default(flag: &Flag) -> String {
     }
 }
 
-/// Appends a section. Flags with the same reason are listed together.
+/// Appends a section of `--help` with the flags for which `why` returns an explanation, grouped by that explanation.
 fn section(text: &mut String, title: &str, why: impl Fn(Support) -> Option<&'static str>) {
     let mut reasons: Vec<(&str, Vec<&str>)> = Vec::new();
     for flag in FLAGS {

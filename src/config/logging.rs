@@ -73,8 +73,8 @@ fn rotation(
     settings.read(ROTATION, parse_rotation).map(Some)
 }
 
-/// Parses the JSON as etcd does: keys are case-insensitive, unknown keys are ignored, and `null` and numbers up to 0 mean
-/// the default.
+/// Parses the JSON settings of log rotation as etcd does: keys are case-insensitive, unknown keys are ignored, and `null` and
+/// numbers up to 0 mean the default.
 fn parse_rotation(text: &str) -> Result<Rotation, String> {
     let value: Value = serde_json::from_str(text)
         .map_err(|error| format!("improperly formatted log rotation config: {error}"))?;

@@ -77,7 +77,7 @@ pub struct Config {
 
     /// Addresses for clients: gRPC, and HTTP unless `listen_client_http_urls` is set. Not empty.
     pub listen_client_urls: Vec<ListenUrl>,
-    /// Addresses for clients that use HTTP.
+    /// Addresses that serve only HTTP to clients. If there are any, `listen_client_urls` serve only gRPC.
     pub listen_client_http_urls: Vec<ListenUrl>,
     /// Addresses for other members. Not empty.
     pub listen_peer_urls: Vec<ListenUrl>,
@@ -128,7 +128,7 @@ pub struct Config {
     pub max_request_bytes: usize,
     /// Maximum number of operations in a transaction.
     pub max_txn_ops: usize,
-    /// Maximum number of streams of a connection, in addition to [`urd_base::limits::STREAMS_PER_CONNECTION_MAX`].
+    /// Most concurrent HTTP/2 streams of a client connection. [`urd_base::limits::STREAMS_PER_CONNECTION_MAX`] applies too.
     pub max_concurrent_streams: u32,
     /// Settings of HTTP/2 pings on client connections.
     pub grpc_keepalive: Keepalive,
@@ -156,14 +156,14 @@ pub struct Config {
     pub enable_grpc_gateway: bool,
     /// Whether the v2 API is served.
     pub enable_v2: bool,
-    /// Whether `--enable-v2=true` was given, so that v3's authentication does not guard the v2 API.
+    /// Whether `--enable-v2=true` was set explicitly. The v2 API then admits anonymous callers despite v3's authentication.
     pub is_v2_open: bool,
     /// Number of v2 events that are kept; at most [`urd_base::limits::V2_HISTORY_EVENTS_MAX`].
     pub v2_history: u64,
     /// Interval of progress notifications for watchers without events.
     pub watch_progress_notify_interval: Duration,
 
-    /// Authentication in the v3 API.
+    /// Settings of tokens and password hashing for the v3 API's authentication.
     pub auth: auth::Options,
 
     /// The etcd to migrate from.
@@ -209,7 +209,7 @@ pub enum AutoCompaction {
     Off,
     /// Compacts the revisions that are older than the duration.
     Periodic(Duration),
-    /// Keeps this number of revisions.
+    /// Automatic compaction keeps this many of the newest revisions.
     Revision(i64),
 }
 

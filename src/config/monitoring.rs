@@ -10,7 +10,7 @@ use super::settings::Settings;
 use super::tracing;
 use crate::traces;
 
-/// Settings of everything that observes requests.
+/// Settings of the web console, CPU profiles, warnings about slow requests, traces and the audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Monitoring {
     /// `--enable-pprof`: whether CPU profiles are served at `/debug/pprof/`.

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-/// Where a value was set.
+/// Where a flag's value comes from: its default, the command line, the environment or the configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// The default of the flag.
@@ -10,12 +10,12 @@ pub enum Origin {
     CommandLine,
     /// The value comes from the environment variable with the given name.
     Environment(String),
-    /// The configuration file.
+    /// The flag's value comes from the configuration file.
     File {
         path: PathBuf,
-        /// The key, with its sections: `client-transport-security.cert-file`.
+        /// The YAML key that set the value, with its sections: `client-transport-security.cert-file`.
         key: String,
-        /// The line of the key, counted from 1.
+        /// The line of the configuration file that set the value, counted from 1.
         line: usize,
     },
 }

@@ -136,7 +136,7 @@ impl Environment {
         self.variables.keys().map(String::as_str)
     }
 
-    /// Sets the flags that are not on the command line. Warns of unknown variables.
+    /// Sets flags from their `ETCD_` variables, unless the command line has set them. Warns of unknown variables.
     pub(super) fn apply(
         mut self,
         settings: &mut Settings,

@@ -51,8 +51,8 @@ impl Settings {
         self.values.keys().copied()
     }
 
-    /// Returns the value, or the default of the flag. As in etcd, an empty list of URLs means the default too: unit files
-    /// may contain a variable that is not set.
+    /// The value of flag `name`, or its default if it is not set. As in etcd, an empty list of URLs means the default too:
+    /// systemd units may contain a variable that is not set.
     pub(super) fn text(&self, name: &'static str) -> &str {
         let flag = known(name);
         match self.values.get(name) {
@@ -70,7 +70,7 @@ impl Settings {
         self.values.get(name).map_or(Origin::Default, |setting| setting.origin.clone())
     }
 
-    /// Parses the value with `read`. An error names the flag, the value and its origin.
+    /// Parses the value of flag `name` with `read`. An error names the flag, the value and where it was set.
     pub(super) fn read<T, E: fmt::Display>(
         &self,
         name: &'static str,

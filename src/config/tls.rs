@@ -24,7 +24,7 @@ pub struct Tls {
     pub self_signed_years: u32,
 }
 
-/// The names of the flags for clients or for peers.
+/// The names of one set of TLS flags: those for clients (`cert-file`, ...) or those for peers (`peer-cert-file`, ...).
 struct Flags {
     cert_file: &'static str,
     key_file: &'static str,
@@ -169,8 +169,8 @@ pub(super) fn of_client(
 }
 
 impl Flags {
-    /// Reads the settings, and whether automatic TLS is on. With automatic TLS and without certificate files, the flags that
-    /// verify the other side have no effect, as in etcd.
+    /// Reads the TLS flags for clients or for peers, and returns also whether auto TLS is on. With auto TLS and without
+    /// certificate files, the flags that verify the other side have no effect, as in etcd.
     fn read(
         &self,
         settings: &Settings,
@@ -212,7 +212,7 @@ impl Flags {
         Ok((common.clone(), true))
     }
 
-    /// Returns a warning with the flags that have no effect because of a generated certificate.
+    /// A warning that lists the given flags for verifying certificates, which auto TLS ignores. `None` if none is set.
     fn unchecked(&self, given: &tls::Settings) -> Option<String> {
         let rules = [
             (self.client_cert_auth, given.client_cert_auth),

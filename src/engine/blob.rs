@@ -38,7 +38,7 @@ fn may_recheck() -> bool {
 pub(crate) struct FileId {
     pub(crate) number: u64,
     pub(crate) bytes: u64,
-    /// The checksum of the pages' checksums.
+    /// A checksum over all page checksums of the file, which identifies its contents.
     pub(crate) fingerprint: u32,
 }
 
@@ -65,7 +65,7 @@ pub(crate) struct Blob {
 
 struct Origin {
     id: FileId,
-    /// The path, for messages.
+    /// The path of the blob's file, for error messages.
     name: String,
     /// A bit for each page of the body that has been verified.
     verified: Box<[AtomicU64]>,
@@ -125,14 +125,15 @@ impl Blob {
         Damage::at(self.file.as_ref().map_or("memory", |file| &file.name), offset, what)
     }
 
-    /// Bytes of the body, for a caller that has its own checksum.
+    /// Reads `range` of the blob's data without verifying page checksums, for a caller that has its own checksum.
     #[inline]
     pub(crate) fn unverified(&self, range: Range<usize>) -> Checked<&[u8]> {
         let bytes = self.all().get(range.clone()).filter(|_| range.end <= self.body_bytes);
         bytes.ok_or_else(|| self.damage(range.start, "a reference beyond the end of the file"))
     }
 
-    /// Bytes of the body. Each page is verified at its first read, and at later ones as [allowed](allow_rechecks).
+    /// Reads `range` of the blob's data. Verifies a page's checksum at its first read, and at later ones while the budget for
+    /// [rechecks](allow_rechecks) lasts.
     #[inline]
     pub(crate) fn get(&self, range: Range<usize>) -> Checked<&[u8]> {
         let bytes = self.unverified(range.clone())?;
@@ -148,7 +149,7 @@ impl Blob {
         Ok(bytes)
     }
 
-    /// Whether [`Blob::get`] has read the page of this offset.
+    /// Whether [`Blob::get`] has already read and verified the page that contains `offset`. Always true without a file.
     pub(crate) fn was_read(&self, offset: usize) -> bool {
         let page = offset / PAGE_BYTES;
         let word = self.file.as_ref().and_then(|file| file.verified.get(page / 64));
@@ -172,7 +173,7 @@ impl Blob {
         wrong.map_or(Ok(()), |at| Err(self.damage(begin + at, "a byte that should be zero is not")))
     }
 
-    /// The last bytes of the body.
+    /// Reads the last `bytes` bytes of the blob's data, which end before the file's page checksums and trailer.
     pub(crate) fn footer(&self, bytes: usize) -> Checked<Input<'_>> {
         let begin = self.len().checked_sub(bytes);
         let begin = begin.ok_or_else(|| self.damage(0, "the file is too short"))?;
@@ -194,7 +195,8 @@ impl Blob {
         self.all()[self.body_bytes + 4 * (begin / PAGE_BYTES)..].starts_with(&found.to_le_bytes())
     }
 
-    /// File and page-aligned range for an `O_DIRECT` read of `range`. `None` if its last page is cached, or without direct I/O.
+    /// The file and the page-aligned range with which to read `range` by `O_DIRECT`. `None` if the last of these pages is in the
+    /// page cache, or if direct I/O is not available.
     pub(crate) fn read_if_missing(&self, range: &Range<usize>) -> Option<Read<'_>> {
         let Storage::Mapped(map) = &self.storage else { return None };
         let Range { start, end } = pages(&(range.start..range.end.min(self.body_bytes)));
@@ -202,7 +204,7 @@ impl Blob {
         Some((is_missing.then(|| map.direct())??, start * PAGE_BYTES..end * PAGE_BYTES))
     }
 
-    /// Requests bytes from the disk, without waiting for them.
+    /// Asks the kernel to prefetch `range` of a mapped file into the page cache, without waiting for it.
     pub(crate) fn request(&self, range: Range<usize>) {
         if let Storage::Mapped(map) = &self.storage {
             // Request 128 KiB at a time: the kernel limits how much it reads for one `madvise`.
@@ -213,7 +215,7 @@ impl Blob {
         }
     }
 
-    /// Requests the next windows from the disk, for a sequential reader that moves from offset `from` to `to`.
+    /// Prefetches the file in blocks of `READ_AHEAD_BYTES`, ahead of a sequential reader that moves from offset `from` to `to`.
     #[inline]
     pub(crate) fn read_ahead(&self, from: usize, to: usize) {
         let (before, window) = (from / READ_AHEAD_BYTES, to / READ_AHEAD_BYTES);
@@ -235,14 +237,14 @@ fn pages(range: &Range<usize>) -> Range<usize> {
     range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES)
 }
 
-/// The length of the body and the fingerprint, from the last bytes of a file.
+/// Parses the trailer in `last`, the end of a file: the data's length and the checksum of the page checksums. `None` if invalid.
 fn trailer(last: &[u8]) -> Option<(usize, u32)> {
     let mut input = Input(last.last_chunk::<TRAILER_BYTES>()?);
     let found = (usize::try_from(input.u64()?).ok()?, input.u32()?);
     (input.0 == MAGIC).then_some(found)
 }
 
-/// The length of the body, from the last bytes of a file.
+/// The length of a file's data without checksums and trailer, read from `last`, the file's end. `None` without a valid trailer.
 pub(crate) fn body_bytes(last: &[u8]) -> Option<usize> {
     trailer(last).map(|(bytes, _)| bytes)
 }
@@ -255,14 +257,15 @@ fn file_bytes(body_bytes: usize) -> usize {
 #[derive(Default)]
 pub(crate) struct Sealer {
     checksums: Vec<u8>,
-    /// Bytes of the file so far.
+    /// Number of bytes of the new file that were produced so far.
     pub(crate) offset: u64,
-    /// The checksum of the pages' checksums. It is set once the last piece is made.
+    /// A checksum over all page checksums of the new file. Valid only after `Sealer::finish`.
     pub(crate) fingerprint: u32,
 }
 
 impl Sealer {
-    /// Removes and returns the longest prefix of `body` that is a multiple of `unit`, itself a multiple of the page size.
+    /// Takes all whole blocks of `unit` bytes from the front of `body`, records their page checksums, and returns them for
+    /// writing. `unit` must be a multiple of the page size.
     pub(crate) fn take(&mut self, body: &mut Vec<u8>, unit: usize) -> Vec<u8> {
         if body.len() < unit {
             return Vec::new();

@@ -27,7 +27,7 @@ fn mismatch(what: &str) -> Box<Damage> {
 }
 
 impl Reader {
-    /// The pages with a wrong checksum, up to `most` of them.
+    /// Verifies the page checksums of the engine's data files, and returns up to `most` damaged pages.
     pub fn damaged_pages(&self, most: usize) -> Vec<Damage> {
         let pages = |blob: &'_ Blob| {
             let pages = (0..blob.len()).step_by(PAGE_BYTES);
@@ -89,8 +89,8 @@ impl Reader {
     }
 }
 
-/// Checks that each entry's `was_live` equals `is_live` of the same key's previous change. `accepts` gets each entry, whether it
-/// is the newest of its key, and that previous change.
+/// Checks that each index entry's `was_live` equals `is_live` of the key's next older entry, and that `accepts` returns true.
+/// `accepts` gets the entry, whether it is the newest of its key, and that older entry.
 fn chains<'a>(
     index: &'a Index,
     mut accepts: impl FnMut(Entry<'a>, bool, Option<Entry<'a>>) -> bool,
@@ -108,7 +108,7 @@ fn chains<'a>(
     Ok(())
 }
 
-/// Subtracts the hashes of a segment's changes from `sum`, and adds their sizes to `kept_bytes`.
+/// Checks a history segment. Subtracts its kept changes' hashes from the index's `sum`, and adds their sizes to `kept_bytes`.
 fn check_part(
     part: &Part,
     compacted_before: u64,

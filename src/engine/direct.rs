@@ -81,7 +81,7 @@ impl Queue {
         (result == 0 && cfg!(target_endian = "little")).then(|| Self { context, buffer })
     }
 
-    /// Returns when all reads that the kernel has accepted are complete.
+    /// Submits `reads` to the kernel's AIO, waits for all that it has accepted, and returns their completion events.
     fn run(&mut self, reads: &[Option<Read<'_>>]) -> Vec<Event> {
         let places = self.buffer.chunks_mut(READ_BYTES_MAX).zip(reads).enumerate();
         let requests = places.filter_map(|(number, (place, read))| {

@@ -20,7 +20,7 @@ pub const CHECKPOINT_FILE: &str = "checkpoint";
 /// Bytes of a new file that are written and flushed at a time, which bounds the delay of a log write. The page cache can keep an
 /// aligned write of this size as one huge page, which spares a look-up most of its TLB misses.
 const PIECE_BYTES: usize = if cfg!(test) { PAGE_BYTES } else { 2 << 20 };
-/// Steps of writing a file between two checks for cancellation. Together they read about 32 MiB.
+/// Calls of `Output::next_piece` between two checks whether writing a file was cancelled. Together they read about 32 MiB.
 const STEPS_AT_ONCE: usize = if cfg!(test) { 2 } else { 512 };
 
 #[derive(Debug, Error)]
@@ -32,7 +32,7 @@ pub enum Failure {
     Io { action: &'static str, file: String, source: io::Error },
     #[error("{0}; {REMEDY}")]
     Damaged(#[from] Box<Damage>),
-    /// A later release has written the file.
+    /// The checkpoint file has the format number `found` of a later release, which this binary cannot read.
     #[error("{file}: checkpoint format {found}, this binary reads format {FORMAT}: {NEWER}")]
     Newer { file: String, found: u32 },
     /// A received snapshot is damaged or incomplete.
@@ -43,7 +43,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// Turns an error of the system into one that names the file.
+    /// Returns a function for `map_err` that adds the failed action and the file's path to an I/O error.
     pub fn of<D: ReadDisk>(
         disk: &D,
         action: &'static str,
@@ -104,8 +104,8 @@ pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loa
     let Some(own) = load(name)? else { return Ok(None) };
     let newer = manifest::format(own.bytes()).filter(|found| *found > FORMAT);
     let own = Blob::of_file(disk.path(name), 0, own);
-    // Report a newer format unless the first page's checksum is wrong: damage may have changed the format number. Later formats
-    // with the same trailer keep the page checksums.
+    // Trust a higher format number in the manifest unless its first page has a wrong checksum: damage may have changed the
+    // number. Later formats with the same trailer keep the page checksums.
     if let Some(found) = newer.filter(|_| !own.as_ref().is_ok_and(|it| it.verified(0..1).is_err()))
     {
         return Err(Failure::Newer { file: disk.path(name), found });

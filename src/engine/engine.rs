@@ -26,7 +26,7 @@ pub struct Engine {
     published: Snapshot,
 }
 
-/// Where the next change of a key goes. It is valid until the next change of any key, or the next publication.
+/// The position in the key index for a key's next change. Valid until any key changes, or the engine publishes.
 #[derive(Clone, Copy, Debug)]
 pub struct InsertionPoint {
     position: usize,
@@ -56,7 +56,7 @@ impl Engine {
         Self::default()
     }
 
-    /// An engine with `data`. `next_file` is the number of the first file that it writes.
+    /// Creates an engine that continues from existing `data`. The files that it writes are numbered from `next_file`.
     pub(crate) fn of(data: Reader, next_file: u64) -> Self {
         let mut engine = Self { data, ..Self::default() };
         engine.plan.next_file = next_file;
@@ -65,7 +65,7 @@ impl Engine {
         engine
     }
 
-    /// Caches the look-up results in `found`, which may come from any snapshot, until the next call or [`Engine::publish`].
+    /// Caches key look-ups that were made in advance, in any snapshot, until the next `adopt` or [`Engine::publish`].
     pub fn adopt(&mut self, found: Found) {
         self.data.keys.adopt(found, self.data.history.compacted_before);
     }
@@ -135,7 +135,7 @@ impl Engine {
         self.set(key, None)
     }
 
-    /// Removes the records from `from` to before `end`.
+    /// Removes the records of the unversioned tables whose keys are in `from..end`.
     pub fn remove_range(&mut self, from: &[u8], end: &[u8]) {
         let keys: Vec<_> =
             self.cursor_in(from, end.to_vec()).map(|(key, _)| key.to_vec()).collect();
@@ -144,7 +144,8 @@ impl Engine {
         }
     }
 
-    /// Inserts an absent record (`is_live`) or removes a present one, without a look-up. The record's value must be empty.
+    /// Inserts (`is_live`) or removes a table record with an empty value, without looking it up first. The caller must know that
+    /// the record is absent before an insertion, and present before a removal.
     pub fn flip(&mut self, key: &[u8], is_live: bool) {
         debug_assert_eq!(
             self.get(key),
@@ -166,7 +167,7 @@ impl Engine {
         length.is_some()
     }
 
-    /// Adds an entry to the tables' index. `before` is the length of the record's previous value, if there was one.
+    /// Writes or removes a record of the unversioned tables. `before` is the length of its previous value, if it had one.
     fn replace(
         &mut self,
         position: usize,
@@ -210,7 +211,7 @@ impl Engine {
         self.snapshot()
     }
 
-    /// The state that was published last.
+    /// An immutable view of the engine's data as of the last call of `publish`.
     pub fn snapshot(&self) -> Snapshot {
         self.published.clone()
     }

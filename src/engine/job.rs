@@ -23,7 +23,7 @@ use crate::output::{Output, Role};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Makes all changes durable, and frees their memory.
+    /// Writes the changes that are only in memory to durable files, and frees that memory.
     Checkpoint,
     /// Marks the changes that are superseded at the compacted revision as dead. Writes no file.
     Compaction,
@@ -53,7 +53,7 @@ pub struct Job {
     pub(crate) is_canceled: Arc<AtomicBool>,
 }
 
-/// The result of a job.
+/// The result of a background job of the engine, to be passed to `Engine::finish`.
 #[must_use]
 pub struct Done {
     pub(crate) kind: Kind,

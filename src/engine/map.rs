@@ -19,7 +19,7 @@ const LARGE_BYTES: usize = 1 << 20;
 static UNMAPPER: LazyLock<mpsc::Sender<Mmap>> = LazyLock::new(|| {
     let (sender, mappings) = mpsc::channel();
     let thread = std::thread::Builder::new().name("urd-unmap".to_owned());
-    // If the thread cannot start, sending to it fails, and each sender drops its mapping itself.
+    // Ignore a failed spawn: sends on the channel then fail, so each sender unmaps its file itself.
     thread.spawn(move || mappings.into_iter().for_each(drop)).ok();
     sender
 });
@@ -27,7 +27,7 @@ static UNMAPPER: LazyLock<mpsc::Sender<Mmap>> = LazyLock::new(|| {
 pub(crate) struct Map {
     map: Option<Mmap>,
     path: PathBuf,
-    /// The file for [direct reads](crate::direct), opened at the first one.
+    /// The mapped file, opened again with `O_DIRECT` at the first [direct read](crate::direct). `None` if that failed.
     direct: OnceLock<Option<File>>,
 }
 

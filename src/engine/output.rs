@@ -78,7 +78,7 @@ impl Output {
         if self.is_complete {
             return Ok(None);
         }
-        // Produce only a little more than is needed to fill `unit`: the excess must be copied to the next piece.
+        // Fill the buffer only slightly beyond `unit` bytes: the excess must be copied to the file's next piece.
         let missing = unit - self.body.len() + unit.min(STEP_BYTES) / 16;
         self.body.reserve(missing + 2 * PAGE_BYTES);
         let bytes = missing.min(STEP_BYTES);

@@ -12,7 +12,7 @@ use crate::output::{Output, Role, Source};
 use crate::reader::Reader;
 use crate::run::Run;
 
-/// A job that has begun and not finished.
+/// A background job of the engine, such as a merge or a checkpoint, that has begun and not finished.
 pub(crate) struct Running {
     pub(crate) number: u64,
     pub(crate) kind: Kind,
@@ -20,26 +20,26 @@ pub(crate) struct Running {
     pub(crate) runs: Vec<Arc<Run>>,
     pub(crate) role: Role,
     pub(crate) is_canceled: Arc<AtomicBool>,
-    /// The keys were cleared after the job began, so its results for the history and the keys are discarded.
+    /// Whether all keys were cleared after this background job began. If so, its output for history and key index is discarded.
     pub(crate) is_stale: bool,
 }
 
 /// The steps of a defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Defragmentation {
-    /// First step: a checkpoint that begins after job number `after` writes the data in memory to files.
+    /// Defragmentation, step 1: a checkpoint that begins after job number `after` writes the data in memory to files.
     Flush { after: u64 },
-    /// Files with numbers below `before` are merged and rewritten.
+    /// Defragmentation, step 2: the files with numbers below `before` are merged and rewritten.
     Copy { before: u64 },
-    /// The checkpoint that begins after job `after` deletes the replaced files.
+    /// Defragmentation, step 3: a checkpoint that begins after job number `after` deletes the replaced files.
     Commit { after: u64 },
 }
 
-/// The jobs under way, and the files that the next checkpoints write or delete.
+/// The engine's running background jobs, and the files that the next checkpoints write or delete.
 #[derive(Default)]
 pub(crate) struct Plan {
     pub(crate) running: Vec<Running>,
-    /// The number of the last job.
+    /// Count of the background jobs begun so far, which is also the newest job's number.
     pub(crate) jobs: u64,
     pub(crate) next_file: u64,
     /// The number of the newest durable checkpoint.
@@ -73,7 +73,7 @@ impl Plan {
         self.obsolete.extend(blob.file().map(|file| (role, file)));
     }
 
-    /// Makes the files of the history and the keys of `data` obsolete, and marks the running jobs as stale.
+    /// Schedules the history and key index files of `data` for deletion. The running jobs' output for them will be discarded.
     pub(crate) fn abandon(&mut self, data: &Reader) {
         data.keys.runs.iter().for_each(|run| self.retire(Role::Keys, &run.blob));
         data.history.parts().for_each(|part| self.retire(Role::History, &part.segment.blob));

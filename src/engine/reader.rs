@@ -18,13 +18,13 @@ pub(crate) const RECORD_BYTES: u64 = 12;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
-    /// Bytes of the files and of the data in memory. At least `bytes_in_use`.
+    /// Total size of the engine's files and of its data in memory. At least `bytes_in_use`.
     pub bytes: u64,
     /// Bytes of the changes that no compaction has marked as dead, and of the records in the tables.
     pub bytes_in_use: u64,
     /// The number of changes and table records that `bytes_in_use` counts.
     pub records: u64,
-    /// Bytes of changes in memory that no checkpoint is writing yet. `leaving_bytes` are those of the running checkpoint.
+    /// Bytes of changes in memory that wait for the next checkpoint. `leaving_bytes` counts those that a checkpoint is writing.
     pub unwritten_bytes: u64,
     pub leaving_bytes: u64,
     /// Bytes of the files that the next checkpoint deletes.
@@ -32,7 +32,7 @@ pub struct Statistics {
     /// The number of the newest durable checkpoint. 0 if there is none.
     pub checkpoint: u64,
     pub files: u64,
-    /// The number of runs in files that a look-up may have to search.
+    /// The most sorted runs on disk that one look-up may have to search, in the key index or in the unversioned tables.
     pub runs: u64,
 }
 
@@ -41,7 +41,7 @@ pub struct Reader {
     pub(crate) keys: Index,
     pub(crate) tables: Index,
     pub(crate) history: History,
-    /// Bytes of the live records in the tables.
+    /// Bytes of the live records in the unversioned tables, such as those of leases and users.
     pub(crate) table_bytes: u64,
     pub(crate) expects_scattered_reads: Arc<AtomicBool>,
 }
@@ -71,7 +71,7 @@ impl Reader {
         entry.filter(|entry| entry.is_live).map(|entry| entry.payload)
     }
 
-    /// A cursor over the records from `key` on.
+    /// A cursor over the records of the unversioned tables, from `key` on.
     pub fn cursor_at(&self, key: &[u8]) -> Cursor<'_> {
         Cursor::new(&self.tables, key, None)
     }
@@ -91,7 +91,7 @@ impl Reader {
         self.keys.find(key, until).0
     }
 
-    /// The keys from `from` on, in ascending order.
+    /// Iterates in ascending order over the keys from `from` on, each with its newest index entry up to the change `until`.
     pub fn keys_from(&self, from: &[u8], until: ChangeId) -> Keys<'_> {
         Keys::from(&self.keys, from, until)
     }
@@ -116,8 +116,8 @@ impl Reader {
         self.keys.count(from, to)
     }
 
-    /// Continues a count of the keys that existed just after the change `until`. Pauses after `budget` index entries. Besides the
-    /// ends of the range, it reads only leaves with creations or deletions from both before and after `until`.
+    /// Continues `count` of the keys in `range` that existed just after the change `until`. `None` if it pauses, after `budget`
+    /// index entries. Besides the range's ends, it reads only leaves with creations or deletions both before and after `until`.
     pub fn count_at(
         &self,
         count: &mut Count,
@@ -132,13 +132,14 @@ impl Reader {
         self.keys.live
     }
 
-    /// A change with its value, unless a compaction has removed it.
+    /// Reads the put or deletion `id`, with its value, from the history. `None` if a compaction has removed it.
     #[inline]
     pub fn change(&self, id: ChangeId) -> Option<Change<'_>> {
         self.history.find(id).map(|(records, index)| insist(records.read(index)).0)
     }
 
-    /// The encoded change, for a [`Salvage`](crate::Salvage) of another directory. `None` if it is missing or damaged.
+    /// The encoded history record `id`, for the [`Salvage`](crate::Salvage) of a damaged store. `None` if missing or damaged
+    /// here.
     pub fn record(&self, id: ChangeId) -> Option<&[u8]> {
         self.history.record(id)
     }
@@ -148,7 +149,7 @@ impl Reader {
         self.history.changes(from)
     }
 
-    /// Continues the search for replaced versions, until `budget` bytes are read. Returns true when it is complete.
+    /// Adds overwritten or deleted versions of keys to `replaced`, reading `budget` bytes of history. True once it is complete.
     pub fn collect_replaced(&self, replaced: &mut Replaced, budget: &mut usize) -> bool {
         replaced.collect(&self.history, budget)
     }
@@ -182,12 +183,12 @@ impl Reader {
         }
     }
 
-    /// Looks up some dozens of keys at the same time, for [`Engine::adopt`](crate::Engine::adopt).
+    /// Looks up a few dozen keys in the index as one batch. [`Engine::adopt`](crate::Engine::adopt) caches the result for writes.
     pub fn look_up<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, from: Residence) -> Found {
         self.keys.look_up(keys, from)
     }
 
-    /// Requests the leaves with the newest changes of some keys from the disk, without waiting for them.
+    /// Prefetches from the disk the index leaves that have the newest changes of `keys`, without waiting for them.
     pub fn request_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
         descend(&self.keys.runs, keys, Residence::Disk);
     }

@@ -31,7 +31,7 @@ pub struct Salvage {
 }
 
 impl Salvage {
-    /// Reads the manifest, and opens the files that it can. Changes nothing.
+    /// Opens a damaged store read-only: its manifest, and those history and table files that can still be opened.
     pub async fn open<D: ReadDisk>(disk: &D) -> Result<Self, Failure> {
         let Some((own, mut manifest, blobs)) = directory::load(disk, CHECKPOINT_FILE).await? else {
             return Err(
@@ -57,13 +57,13 @@ impl Salvage {
         Ok(Self { data: Arc::new(data?), lost })
     }
 
-    /// The encoded change, for the salvage of another directory. `None` if it is missing or damaged.
+    /// The history record of change `id`, to repair another member's store. `None` if it is missing or damaged here.
     pub fn record(&self, id: ChangeId) -> Option<&[u8]> {
         self.data.record(id)
     }
 
-    /// The ids of the damaged records that a rebuild needs copies of. Reads all files but the key index. Fails on damage that
-    /// such copies cannot repair.
+    /// The ids of the damaged history records, which must be fetched from other members. Reads all files but the key index. Fails
+    /// on damage that fetched records cannot repair.
     pub fn missing(&self) -> Checked<Vec<ChangeId>> {
         self.lost.clone().map_or(Ok(()), Err)?;
         for run in &self.data.tables.runs {
@@ -81,7 +81,7 @@ impl Salvage {
         Ok(missing)
     }
 
-    /// Stages a rebuilt copy beside the damaged files. `replacements` has the [missing](Salvage::missing) records.
+    /// Builds a repaired store beside the damaged files. `replacements` has the [missing](Salvage::missing) records.
     pub async fn rebuild<D: Disk>(
         &self,
         disk: &D,
@@ -138,17 +138,17 @@ fn copy_part(part: &Part, replacements: &Replacements, engine: &mut Engine) -> C
     Ok(())
 }
 
-/// Whether `other` is an intact copy of the damaged record. It was requested by an id that may itself be damaged.
+/// Whether `other`, fetched from a peer, is a copy of damaged record `index`. The id used to fetch it may be damaged too.
 fn is_same(part: &Part, index: usize, other: &[u8]) -> bool {
     let (blob, records): (&Blob, _) = (&part.segment.blob, part.segment.records());
     let is_id_sound = part.segment.places_of_id(index).all(|it| blob.verified(it).is_ok());
     let own = records.range(index).and_then(|range| blob.unverified(range)).unwrap_or_default();
-    // A record is a 4-byte checksum of id and contents, then the contents. Accept the copy if either part matches.
+    // Accept the peer's copy if its 4-byte checksum (of id and contents) or its contents equal those of the damaged record.
     let halves = own.split_at_checked(4).zip(other.split_at_checked(4));
     is_id_sound || halves.is_some_and(|(own, other)| own.0 == other.0 || own.1 == other.1)
 }
 
-/// Copies table records from `key` on until `engine` needs a checkpoint. Returns the key to continue with.
+/// Copies the unversioned tables from `key` on until `engine` needs a checkpoint. Returns the next key, or `None` at the end.
 fn copy_tables(data: &Reader, key: &[u8], engine: &mut Engine) -> Option<Vec<u8>> {
     for (key, value) in data.cursor_at(key) {
         if engine.is_full() {

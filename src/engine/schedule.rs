@@ -25,7 +25,7 @@ const LOAD_BYTES: u64 = 96 << 20;
 pub struct Wanted {
     /// A checkpoint is due.
     pub checkpoint: bool,
-    /// The revision up to which changes may be removed.
+    /// The revision up to which a compaction job may remove superseded changes.
     pub compacted: Option<u64>,
     /// Whether merges and rewrites may begin. They need space on the disk.
     pub merges: bool,
@@ -67,19 +67,19 @@ impl Reader {
         let (index, folded) = self.index(role);
         let inputs = index.runs[runs.clone()].to_vec();
         let (bytes, entries) = sizes(&inputs);
-        // Underestimate the output's size: assume that all obsolete entries of the index are in the merge's inputs.
+        // Estimate the merged file's size on the low side: assume that all obsolete index entries are in the merged runs.
         let garbage = sizes(&index.runs).1.saturating_sub(self.kept(role));
         let estimate = bytes / entries.max(1) * entries.saturating_sub(garbage);
         let merge = Merge::new(inputs, folded, runs.start > 0);
         Output::new(role, number, Source::Merge(Box::new(merge)), estimate)
     }
 
-    /// The entries that an index would have after a merge of all its runs.
+    /// The number of entries that the index of `role` would have after a merge of all its runs.
     fn kept(&self, role: Role) -> u64 {
         if role == Role::Keys { self.history.kept } else { self.tables.live }
     }
 
-    /// The oldest runs in files, if a merge of them frees a third of their size.
+    /// The positions of an index's oldest runs on disk, if merging them would free about a third of their size or more.
     fn with_garbage(&self, role: Role) -> Option<std::ops::Range<usize>> {
         let (index, folded) = self.index(role);
         let files = &index.runs[..index.files()];

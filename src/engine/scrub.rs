@@ -23,7 +23,7 @@ impl StoredFile {
 }
 
 impl Reader {
-    /// The runs and segments that are in files.
+    /// The names and checksums of the engine's index and history files on disk.
     pub fn files(&self) -> Vec<StoredFile> {
         let stored = |Listed { role, id, .. }| StoredFile {
             name: role.file_name(id.number),
@@ -33,8 +33,8 @@ impl Reader {
     }
 }
 
-/// Verifies all bytes of a run, a segment or a manifest, and returns its fingerprint. `read` appends the next bytes of `file`,
-/// and none at its end. `last` has its last page.
+/// Verifies all bytes of an index, history or manifest file, and returns the checksum of its page checksums. `last` is the file's
+/// last page. `read` appends the file's next bytes to a buffer, and returns 0 at the end.
 pub fn verify_file(
     file: &str,
     last: &[u8],

@@ -18,7 +18,7 @@ const GENERATION_SHIFT: u32 = 40;
 
 pub(crate) struct Staging<D: Disk> {
     pub(crate) disk: D,
-    /// The number of the first staged file.
+    /// The file number at which staged files begin. It is above those of the current store, so no file names collide.
     pub(crate) first: u64,
 }
 
@@ -33,7 +33,7 @@ impl<D: Disk> Staging<D> {
         Ok(Self { disk, first: ((newest >> GENERATION_SHIFT) + 1) << GENERATION_SHIFT })
     }
 
-    /// Lets `fill` put the data into an empty engine whose jobs write the new files, and makes them durable.
+    /// Stages a new store: `fill` puts its data into an empty engine, whose files are then made durable by a checkpoint.
     async fn fill(
         &self,
         fill: impl AsyncFnOnce(Engine) -> Result<Engine, Failure>,
@@ -81,7 +81,7 @@ impl<D: Disk> Incoming<D> {
         &self.0.disk
     }
 
-    /// Opens the data before they are installed, to check them.
+    /// Opens the staged store for reading, so that the caller can check it before it replaces the current checkpoint.
     pub async fn look(&self) -> Result<Engine, Failure> {
         read_named(&self.0.disk, INCOMING_FILE).await
     }

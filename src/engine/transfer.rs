@@ -17,7 +17,7 @@ use crate::output::{Output, Role, Shared, Source};
 use crate::reader::Snapshot;
 use crate::staging::{INCOMING_FILE, Incoming, Staging};
 
-/// Size limit of a chunk.
+/// Size limit of the chunks in which a snapshot is exported.
 pub const CHUNK_BYTES: usize = 512 << 10;
 const MAGIC: [u8; 8] = *b"urd-data";
 /// Size of a chunk's header: [`MAGIC`], the format, the kind of the file, its number in the stream, and the offset in the file.
@@ -31,7 +31,7 @@ pub struct Export {
     /// The files that are not completely sent, in the order of the manifest.
     outputs: VecDeque<Output>,
     manifest: Manifest,
-    /// The number of files that are completely sent.
+    /// Number of the snapshot's files that are completely exported.
     files: usize,
     /// The unsent output of the current file: the file's kind, the offset in the file, and the bytes.
     ready: (u32, u64, VecDeque<u8>),
@@ -67,23 +67,23 @@ impl Export {
         Self { outputs, manifest, files: 0, ready, is_ended: false, data_bytes, sent: 0, total }
     }
 
-    /// Sets a smaller size of chunks. They have at least a page.
+    /// Lowers the snapshot data in each exported chunk to `bytes`, rounded up to one or more whole pages.
     pub fn in_chunks_of(self, bytes: usize) -> Self {
         let data_bytes = bytes.clamp(PAGE_BYTES, self.data_bytes).next_multiple_of(PAGE_BYTES);
         Self { data_bytes, ..self }
     }
 
-    /// The estimated size of the whole stream.
+    /// Estimated size of the whole exported snapshot.
     pub fn bytes(&self) -> u64 {
         self.total
     }
 
-    /// The fraction that is sent, 0 to 1.
+    /// The estimated fraction of the snapshot's bytes that is already exported, 0 to 1.
     pub fn progress(&self) -> f64 {
         self.sent as f64 / self.total.max(self.sent).max(1) as f64
     }
 
-    /// The next chunk, or `None` after the last one. It may wait for the disk, so do not call it on a shard.
+    /// The snapshot's next chunk, or `None` after the last one. It may wait for the disk, so do not call it on a shard.
     ///
     /// # Errors
     /// A file is damaged. The stream cannot go on.
@@ -124,15 +124,15 @@ impl Export {
 /// Receives the chunks of an [`Export`].
 pub struct Import<D: Disk> {
     staging: Staging<D>,
-    /// The file that is being written, and its name.
+    /// The file to which received snapshot chunks are being written, and its name.
     file: Option<(D::File, String)>,
-    /// The file kind, the file number and the end offset of the last received chunk.
+    /// File kind, file number and end offset of the last received snapshot chunk, to check that the next chunk follows it.
     last: Option<(u32, u64, u64)>,
     manifest: Vec<u8>,
 }
 
 impl<D: Disk> Import<D> {
-    /// Whether this is a chunk of an [`Export`], and not of the stream of an earlier release.
+    /// Whether a snapshot chunk has the format of [`Export`], rather than the snapshot format of an earlier release.
     pub fn accepts(chunk: &[u8]) -> bool {
         chunk.starts_with(&MAGIC)
     }
@@ -142,7 +142,7 @@ impl<D: Disk> Import<D> {
         Ok(Self { staging, file: None, last: None, manifest: Vec::new() })
     }
 
-    /// Writes the next chunk, and flushes it. After an error the files are removed.
+    /// Writes the next received chunk of a snapshot, and syncs its file. An error removes all files received so far.
     pub async fn write(mut self, chunk: &[u8]) -> Result<Self, Failure> {
         match self.put(chunk).await {
             Ok(()) => Ok(self),

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 
-/// Smaller changes of a connection's memory are not counted, so that small requests cost nothing.
+/// A connection updates the shared memory budget only when its usage has changed by this much, so small requests cost nothing.
 const CHANGE_BYTES_MIN: usize = 8 * 1024;
 
 /// The memory budget for requests and responses. All shards share it.
@@ -27,18 +27,18 @@ pub struct Memory {
     refused: AtomicU64,
 }
 
-/// How much of the budget is used.
+/// Memory pressure: how much of the memory budget for requests and responses is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     Plenty,
-    /// Half of the budget is used.
+    /// At least half of the memory budget for requests and responses is used.
     Short,
     /// Three quarters of the budget are used. The rest is only for large reads whose clients keep reading.
     Scarce,
 }
 
 impl Default for Memory {
-    /// Memory without a limit.
+    /// An unlimited memory budget.
     fn default() -> Self {
         Self::new(u64::MAX)
     }
@@ -132,12 +132,12 @@ impl Held {
         Self { memory, counted: 0, is_in_call: false }
     }
 
-    /// Tracks memory that a call frees only when it ends, such as the keys of a sort, in contrast to unsent responses.
+    /// Tracks memory that a call frees only when it ends, such as the keys of a sorted range. Sending responses frees none of it.
     pub fn until_the_end(memory: Arc<Memory>) -> Self {
         Self { memory, counted: 0, is_in_call: true }
     }
 
-    /// Records that the holder now has `bytes` in total.
+    /// Sets the total that this connection or read charges to the memory budget. Small differences are ignored.
     pub fn set(&mut self, bytes: usize) {
         if bytes.abs_diff(self.counted) >= CHANGE_BYTES_MIN {
             self.count(bytes);
@@ -153,7 +153,7 @@ impl Held {
         }
     }
 
-    /// Like [`Held::set`]. Returns false, and counts a refusal, if the memory grows while it is scarce.
+    /// Charges `bytes` in total to the budget. Returns false, and counts a refusal, if the charge grew and memory is scarce.
     #[must_use]
     pub fn try_set(&mut self, bytes: usize) -> bool {
         let before = self.counted;

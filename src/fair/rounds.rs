@@ -54,7 +54,7 @@ impl<T> Rounds<T> {
         self.users.queue(&share.user).queue(&share.connection).push_back(item);
     }
 
-    /// Removes the first item of the connection whose turn it is.
+    /// Dequeues the next item in round-robin order: the oldest item of the next user's next connection.
     pub fn pop(&mut self) -> Option<T> {
         self.users.pop()
     }
@@ -82,7 +82,7 @@ impl<K, Q> Default for Ring<K, Q> {
 }
 
 impl<K: Clone + Eq + Hash, Q: Queue> Ring<K, Q> {
-    /// The queue of `key`, to which the caller must add one item.
+    /// The queue of the user or connection `key`, created if missing. Increments `len`, so the caller must push exactly one item.
     fn queue(&mut self, key: &K) -> &mut Q {
         self.len += 1;
         if !self.queues.contains_key(key) {

@@ -10,9 +10,9 @@ use tokio::sync::oneshot;
 use super::memory::Memory;
 use super::rounds::{Rounds, Share};
 
-/// Large reads of one connection that may wait. etcd refuses requests if 5,000 wait in the whole member.
+/// Most large reads that one connection may have queued. etcd refuses requests if 5,000 wait in the whole member.
 const WAITING_PER_CONNECTION_MAX: usize = 5_000;
-/// Large reads that may wait for all connections of a user on one shard.
+/// Most large reads that one user may have queued on a shard, summed over the user's connections.
 const WAITING_PER_USER_MAX: usize = 50_000;
 
 /// Bytes that a task may encode in one turn, if no other task waits for one.

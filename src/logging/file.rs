@@ -36,7 +36,7 @@ pub(super) struct LogFile {
     /// Device and inode of the open file.
     id: (u64, u64),
     rotation: Option<Rotating>,
-    /// Mode of new files.
+    /// Unix permission bits with which log files are created.
     mode: u32,
 }
 
@@ -62,7 +62,7 @@ impl LogFile {
         Ok(Self { path: path.to_owned(), file, id, rotation, mode })
     }
 
-    /// Opens the file at the path if it is not the open one. Returns the size of the open file.
+    /// Reopens the log file by its path if it was moved or removed, as by logrotate. Returns the size of the open file.
     fn reopen_if_moved(&mut self) -> u64 {
         match fs::metadata(&self.path) {
             Ok(metadata) if identify(&metadata) == self.id => return metadata.len(),
@@ -77,8 +77,8 @@ impl LogFile {
         self.file.metadata().as_ref().map_or(0, Metadata::len)
     }
 
-    /// Renames the file and creates a new one with the same owner and permissions. A private file does not
-    /// inherit permissions that let all users read it.
+    /// Renames the log file, and creates a new one with the same owner and permissions. A log with the mode `PRIVATE` does not
+    /// inherit permissions that give all users access.
     fn rotate(&mut self, is_local_time: bool) -> io::Result<()> {
         let before = self.file.metadata()?;
         let mut now = SystemTime::now();
@@ -142,7 +142,7 @@ impl Rotating {
                 }
             }
         })?;
-        // Clean up the files of earlier processes.
+        // Wake the cleanup thread at once, for the rotated log files that earlier processes have left.
         clean.try_send(()).ok();
         Ok(Self { rotation, clean })
     }

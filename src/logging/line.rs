@@ -63,7 +63,7 @@ impl<S: Subscriber> Layer<S> for Lines {
     }
 }
 
-/// Returns the name of the file with its directory, and the line, as in etcd's log.
+/// Formats a source location as `directory/file:line`, like the field `caller` in etcd's log.
 fn caller(file: &str, line: u32) -> String {
     let path = Path::new(file);
     let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -73,7 +73,7 @@ fn caller(file: &str, line: u32) -> String {
     }
 }
 
-/// The fields of an event.
+/// Collects the message and the fields of a `tracing` event for one log line.
 struct Fields {
     format: Format,
     message: String,

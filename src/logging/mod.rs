@@ -59,12 +59,12 @@ pub enum LogError {
     /// The handler for SIGHUP cannot be set.
     #[error("handle SIGHUP: {0}")]
     Signal(io::Error),
-    /// This process already has a log.
+    /// Logging was already initialized in this process.
     #[error("the log is already set up")]
     Twice,
 }
 
-/// Writes the queued lines when it is dropped. Keep it until the process ends.
+/// Flushes the queued log lines when it is dropped. Keep it until the process ends.
 #[must_use = "the last lines are written when this is dropped"]
 pub struct Guard {
     queue: LogQueue,

@@ -57,7 +57,7 @@ impl From<Level> for LevelFilter {
 /// The format of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// A JSON object.
+    /// Each log line is a JSON object.
     Json,
     /// Columns separated by tabs. The last one has the fields as a JSON object.
     Console,

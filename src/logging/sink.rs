@@ -6,7 +6,7 @@ use std::path::Path;
 use super::file::{LogFile, PRIVATE};
 use super::options::Rotation;
 
-/// Makes the line that reports a number of lost lines. It gets the output's error, or `None` if the outputs were too slow.
+/// Formats the notice about lost log lines from their number and the write error, which is `None` if the outputs were too slow.
 pub type LostLine = dyn Fn(u64, Option<&io::Error>) -> String + Send;
 
 /// A log output that counts the lines it fails to write, and reports their number once it works again.
@@ -15,7 +15,7 @@ pub struct Sink {
     /// Lines that could not be written since the last successful write.
     lost: u64,
     error: Option<io::Error>,
-    /// Whether the last line was only written in part.
+    /// Whether the output ends in the middle of a log line, after a partial write.
     is_in_line: bool,
 }
 
@@ -49,7 +49,7 @@ impl Sink {
         self.lost
     }
 
-    /// Writes bytes until the output returns an error. Returns the unwritten rest.
+    /// Writes `bytes` to the log output. Returns the bytes left unwritten by an error, which are none on success.
     fn write_part<'a>(&mut self, mut bytes: &'a [u8]) -> &'a [u8] {
         while !bytes.is_empty() {
             let written = match self.output.write(bytes) {

@@ -12,15 +12,15 @@ use urd_base::queue::Queue;
 
 use super::sink::Sink;
 
-/// Most bytes that wait while the thread writes earlier ones: about five thousand lines.
+/// Most bytes of log lines that may wait for the writer thread: about five thousand lines. Further lines are dropped.
 pub(super) const QUEUED_BYTES_MAX: usize = 1 << 20;
 
-/// Sends lines to the writing thread. Clones share one buffer.
+/// Sends log lines to the thread that writes them to the outputs. Clones share one buffer.
 #[derive(Clone)]
 pub(super) struct LogQueue(Arc<Queue<u8>>);
 
 impl LogQueue {
-    /// Starts the thread that writes to the outputs. `lost_line` returns the line that reports missing lines.
+    /// Starts the thread that writes log lines to `outputs`. `lost_line` formats the notice of how many lines were lost.
     pub(super) fn start(
         outputs: Vec<Box<dyn Write + Send>>,
         lost_line: impl Fn(u64, Option<&io::Error>) -> String + Send + 'static,
@@ -42,7 +42,7 @@ impl LogQueue {
         Queue::start("log", QUEUED_BYTES_MAX, write).map(Self)
     }
 
-    /// Queues a line that ends with a line break, or counts it as lost.
+    /// Queues a log line, which must end with a line break. If the queue is full, the line is dropped and counted as lost.
     pub(super) fn push(&self, line: &str) {
         self.0.push(line.len(), |queued| queued.extend_from_slice(line.as_bytes()));
     }

@@ -7,7 +7,7 @@ use urd_store::{Outcome, auth};
 use crate::raft::pending::UnknownOutcome;
 use crate::waiters::{Proposal, Reader};
 
-/// Collects the outputs of the driver during a pass, for the responses at its end.
+/// The results of the raft entries that one pass of the member's loop has applied, kept for the responses at the pass's end.
 #[derive(Default)]
 pub struct Applied {
     /// Applied proposals of this member, with an outcome for each request.
@@ -32,13 +32,13 @@ impl Applied {
         own.chain(&self.other_outcomes)
     }
 
-    /// Leases that were granted or revoked.
+    /// The grants and revocations of leases in the entries that this pass has applied.
     #[must_use]
     pub fn leases(&self) -> &[LeaseChange] {
         &self.leases
     }
 
-    /// The batch of the first applied entry that this member has proposed. Membership changes do not count.
+    /// The encoded requests of this member's first proposal that the pass has applied. Membership changes do not count.
     #[must_use]
     pub fn first_entry(&self) -> Option<&Bytes> {
         self.outcomes.iter().find_map(|(proposal, _)| Some(&proposal.origin.as_ref()?.entry))

@@ -24,7 +24,7 @@ struct Open<W> {
 }
 
 impl<W> Open<W> {
-    /// Whether a message of this size would exceed the limits of a batch. An empty batch takes any.
+    /// Whether adding a request of `message_bytes` would exceed the batch's limit of bytes or requests. False for an empty batch.
     fn is_full_for(&self, message_bytes: usize) -> bool {
         !self.batch.is_empty()
             && (self.batch.byte_len() + message_bytes > limits::BATCH_BYTES
@@ -59,7 +59,7 @@ impl<W, R> Default for Batches<W, R> {
 }
 
 impl<W, R> Batches<W, R> {
-    /// Whether the waiting writes, or their bytes, have reached the shard's limit.
+    /// Whether the shard's writes without an outcome have reached their limit, in number or in bytes.
     pub fn is_full(&self) -> bool {
         self.writes >= limits::PROPOSALS_PER_SHARD_MAX
             || self.bytes >= limits::PROPOSAL_BYTES_PER_SHARD_MAX
@@ -71,7 +71,7 @@ impl<W, R> Batches<W, R> {
             || self.bytes >= limits::PROPOSAL_BYTES_PER_SHARD_MAX / 2
     }
 
-    /// Whether writes wait to be sent.
+    /// Whether the shard has writes that it has not sent to the log shard yet.
     pub fn has_open(&self) -> bool {
         !self.open.is_empty()
     }
@@ -114,7 +114,8 @@ impl<W, R> Batches<W, R> {
         self.open_reads.push(read);
     }
 
-    /// The next request to send. Call it again after [`Batches::settle_writes`], which may allow another.
+    /// Takes the next read index request or batch of writes for the log shard. Batches in flight are limited, so call it again
+    /// after [`Batches::settle_writes`].
     pub fn next_request(&mut self, now: Instant) -> Option<ShardRequest> {
         if !self.open_reads.is_empty() {
             let key = self.sent_reads.insert((now, std::mem::take(&mut self.open_reads)));
@@ -141,7 +142,7 @@ impl<W, R> Batches<W, R> {
         self.sent_reads.try_remove(key).map_or_else(Vec::new, |(_, reads)| reads)
     }
 
-    /// Takes the writes and reads that were sent too long ago. The writes may still be applied.
+    /// Takes the writes and reads that have timed out since they were sent to the log shard. The writes may still be applied.
     pub fn take_overdue(&mut self, is_overdue: impl Fn(Instant) -> bool) -> (Vec<W>, Vec<R>) {
         let writes = self.sent.iter_mut().filter(|(_, sent)| is_overdue(sent.at));
         let writes = writes.flat_map(|(_, sent)| sent.waiters.iter_mut().filter_map(Option::take));

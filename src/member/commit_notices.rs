@@ -15,7 +15,7 @@ use urd_base::ids::Index;
 /// carries it instead.
 const NOTICE_DELAY: Duration = Duration::from_micros(200);
 
-/// Appends without entries, held back in case the next entry carries the same commit index.
+/// The leader's `MsgAppend`s that only carry the commit index. They are held back, since the next entry may make them redundant.
 #[derive(Default)]
 pub(super) struct CommitNotices {
     /// For each follower, the newest held append that only carries the commit index.

@@ -17,7 +17,7 @@ use crate::world::{Measurement, World};
 pub struct Requests {
     asked: AtomicU64,
     done: AtomicU64,
-    /// Number of the last request whose defragmentation found the disk full.
+    /// Sequence number of the last defragmentation request that failed because the disk was full.
     failed: AtomicU64,
 }
 
@@ -32,12 +32,12 @@ impl Requests {
         (self.done.load(SeqCst) >= number).then(|| self.failed.load(SeqCst) < number)
     }
 
-    /// The number of the newest request, unless it has an outcome.
+    /// Sequence number of the newest defragmentation request. `None` if all requests have an outcome.
     fn newest(&self) -> Option<u64> {
         Some(self.asked.load(SeqCst)).filter(|asked| *asked > self.done.load(SeqCst))
     }
 
-    /// Reports the outcome of the requests up to `number`.
+    /// Ends the defragmentation requests up to sequence number `number`. `is_done` is false if the disk was full.
     fn end(&self, number: u64, is_done: bool) {
         if !is_done {
             self.failed.store(number, SeqCst);
@@ -51,7 +51,7 @@ pub(super) struct Defragmentation {
     requests: Arc<Requests>,
     /// When the running defragmentation began, and the number of the newest request that it serves.
     running: Option<(Instant, u64)>,
-    /// A defragmentation that has ended and is not reported yet: the number of its request, and whether it was completed.
+    /// A finished defragmentation whose clients still wait: its newest request's sequence number, and whether it succeeded.
     ended: Option<(u64, bool)>,
 }
 
@@ -60,7 +60,7 @@ impl Defragmentation {
         Self { requests, running: None, ended: None }
     }
 
-    /// Begins a defragmentation if one is requested and the last one is reported. Returns whether it began.
+    /// Begins a requested defragmentation, unless the previous one still runs or its clients still wait. True if it began.
     pub(super) fn begin(
         &mut self,
         now: Instant,

@@ -31,7 +31,7 @@ pub(super) struct DiskSpace {
     /// When to try again, if the log's next segment could not be prepared.
     retry_at: Option<Instant>,
     is_log_full: bool,
-    /// Writes to the log wait for space.
+    /// Whether writes to the raft log found the disk full, and wait to be repeated.
     is_write_waiting: bool,
     /// When the log writes that found the disk full are repeated.
     repeat_at: Option<Instant>,
@@ -46,7 +46,7 @@ impl DiskSpace {
         self.is_preparing
     }
 
-    /// Whether the last attempt to prepare a segment or to write has failed.
+    /// Whether preparing the next log segment has failed, or log writes wait for free disk space.
     pub(super) fn has_failed(&self) -> bool {
         self.retry_at.is_some() || self.is_write_waiting
     }

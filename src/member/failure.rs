@@ -14,7 +14,7 @@ pub enum Failure {
     Write(#[from] WriteError),
     #[error("checkpoint: {0}")]
     Checkpoint(#[from] storage::Failure),
-    /// A snapshot of another member could not replace the checkpoint.
+    /// A snapshot received from another member could not be installed in place of this member's data.
     #[error("install a snapshot: {0}")]
     Install(String),
     #[error("close the log: {0}")]

@@ -43,7 +43,7 @@ pub(super) struct Leases {
     /// The term in which the lessor began to lead.
     term: Term,
     calls: Slab<PeerCall>,
-    /// Lease requests that were forwarded to the leader: the shard that sent them, and its numbers for them.
+    /// Pending calls that forward lease requests to the leader. Each has the originating shard, and that shard's request ids.
     forwarded: Slab<(usize, Vec<Key>)>,
 }
 
@@ -64,7 +64,7 @@ impl Leases {
         self.lessor.leads() && self.term == term
     }
 
-    /// Reports to the lessor that its entry of `term` was applied.
+    /// Notifies the lessor that the raft entry which it proposed in `term` was applied.
     pub(super) fn applied(&mut self, term: Term) {
         if self.is_of_term(term) {
             self.lessor.applied();
@@ -78,7 +78,7 @@ impl Leases {
         }
     }
 
-    /// Passes a peer's lease requests to the lessor. Leadership must have been confirmed after they arrived.
+    /// Passes lease requests that a follower forwarded to the lessor. The caller must confirm leadership after their arrival.
     pub(super) fn request_for_peer(
         &mut self,
         now: Instant,
@@ -91,7 +91,7 @@ impl Leases {
         }
     }
 
-    /// Records lease requests that are forwarded to the leader. Returns the id of the call.
+    /// Records that the lease requests `keys` of `shard` are forwarded to the leader. Returns an id to match the response with.
     pub(super) fn forward(&mut self, shard: usize, keys: Vec<Key>) -> usize {
         self.forwarded.insert((shard, keys))
     }
@@ -153,7 +153,7 @@ impl Leases {
         }
     }
 
-    /// Sends the lessor's responses.
+    /// Sends the lessor's finished responses to the shards and peers whose lease requests wait for them.
     pub(super) fn respond(&mut self, world: &impl World) {
         let renewed = self.lessor.take_renewed();
         if renewed > 0 {

@@ -212,7 +212,7 @@ impl<W: World> Member<W> {
             ShardRequest::Leases(requests) => {
                 self.reads.push(now, Purpose::Leases { shard, requests })
             }
-            // This request only wakes the member. The next pass finds the defragmentation in `defragmentation::Requests`.
+            // This message only wakes the member's loop, which reads pending defragmentations from `defragmentation::Requests`.
             ShardRequest::Defragment => {}
             ShardRequest::Drained => self.stopping.drained += 1,
         }
@@ -332,7 +332,7 @@ impl<W: World> Member<W> {
         is_over.then_some(End::Stopped)
     }
 
-    /// Whether [`Member::stop`] has started work for which [`Member::pass`] must run. The call resets the flag.
+    /// Whether [`Member::stop`] has started work that needs another [`Member::pass`], since the last call of this method.
     pub fn needs_pass(&mut self) -> bool {
         std::mem::take(&mut self.stopping.needs_pass)
     }

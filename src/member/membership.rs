@@ -52,7 +52,7 @@ struct Change {
     key: Key,
     /// The membership change, encoded as a batch of one command.
     batch: Bytes,
-    /// The term whose leader has refused the change, and the earliest time to send it to that leader again.
+    /// If a leader has refused this membership change: its term, and the earliest time to send it the change again.
     refused: Option<(Term, Instant)>,
 }
 
@@ -285,7 +285,7 @@ fn respond_to_change(world: &impl World, ticket: Ticket, outcome: ChangeResponse
     world.respond_to_peer(ticket, PeerResponse::ChangeMembers(outcome));
 }
 
-/// The members that this leader has no connection to, and whose disks it cannot judge. Empty on a follower.
+/// The members that this leader has no connection to, whose silence must not count as a slow disk. Empty on a follower.
 pub(super) fn unconnected_followers(
     world: &impl World,
     settings: &Settings,

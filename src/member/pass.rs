@@ -167,7 +167,8 @@ impl<W: World> Member<W> {
         }
     }
 
-    /// Updates the connections after a membership change. Held commit notices leave first, so a removed member still gets one.
+    /// Updates the peer connections after a membership change. Delayed messages with the commit index are sent first, so that a
+    /// removed member still gets its message.
     fn update_peer_connections(&mut self) {
         self.world.send(self.notices.release_all());
         let view = self.driver.published();
@@ -178,7 +179,7 @@ impl<W: World> Member<W> {
     }
 
     fn step(&mut self, message: Message) -> Result<(), Failure> {
-        // A follower drops messages for the leader, which raft-rs would forward in the sender's name.
+        // A follower drops messages that only a leader handles: raft-rs would forward them in the original sender's name.
         let is_for_leader = matches!(
             message.get_msg_type(),
             MessageType::MsgPropose | MessageType::MsgReadIndex | MessageType::MsgTransferLeader
@@ -220,7 +221,7 @@ impl<W: World> Member<W> {
                 self.leases.end_forwarded(&self.world, number, responses);
             }
             PeerEvent::Response { id: RequestId::ChangeMembers(number), response } => {
-                // A missing response is no failure: the leader may have proposed the change, so its entry or a timeout ends it.
+                // Without a response the leader may still have proposed the membership change: await its entry or a timeout.
                 let outcome = match response {
                     Some(PeerResponse::ChangeMembers(outcome)) => outcome,
                     _ => Ok(()),

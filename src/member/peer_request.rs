@@ -56,7 +56,7 @@ impl Kind {
     }
 }
 
-/// A request from another member that is served in `Member::pass`.
+/// A request from another member that this member's main loop (`Member::pass`) serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerRequest {
     Leases(Vec<LeaseRequest>),
@@ -152,7 +152,7 @@ fn decode_leases(bytes: Bytes) -> Option<Vec<LeaseRequest>> {
     })
 }
 
-/// Errors that a response can carry. The position of each is its code on the wire.
+/// Errors that a response to a peer can carry. An error's position in this array is its code on the wire.
 const REASONS: [Unavailable; 9] = [
     Unavailable::NoLeader,
     Unavailable::LeaderChanged,
@@ -189,7 +189,7 @@ fn reason_number(reason: Unavailable) -> u8 {
     // Errors with an unknown outcome are all sent as `TimedOut`: earlier releases have no other code for them.
     let reason = if reason.leaves_outcome_open() { Unavailable::TimedOut } else { reason };
     let place = REASONS.iter().position(|other| *other == reason);
-    // Reasons without a number are sent as `NoLeader`, which callers retry.
+    // Errors without a wire code are sent as code 0, `NoLeader`, after which the peer retries.
     place.and_then(|place| u8::try_from(place).ok()).unwrap_or(0)
 }
 
@@ -217,7 +217,7 @@ pub struct HistoryHash {
     pub hash: u32,
     /// The revision before which the history was compacted.
     pub compacted: i64,
-    /// The last revision in the hash.
+    /// The revision up to which the keys' history was hashed.
     pub revision: i64,
 }
 

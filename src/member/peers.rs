@@ -20,7 +20,7 @@ const STEP_BYTES_PER_PASS: usize = 8 << 20;
 #[derive(Default)]
 pub(super) struct Peers {
     events: VecDeque<PeerEvent>,
-    /// Messages that must wait for a later pass, such as for log space. They return to `events` at the end of the current pass.
+    /// Raft messages that the member's loop cannot step yet, as when the log is full. They return to `events` for its next pass.
     waiting: VecDeque<PeerEvent>,
     /// Number of entries in the peer messages that the current pass has stepped.
     appended_entries: usize,
@@ -41,7 +41,7 @@ impl Peers {
         (self.appended_entries, self.appended_bytes) = (0, 0);
     }
 
-    /// Whether the next pass should follow at once, because messages are left. False if this pass could accept no entries.
+    /// Whether the member's loop should run again at once: peer messages are left, and this pass could append entries.
     pub(super) fn has_more(&self) -> bool {
         self.appended_entries > 0 && !self.events.is_empty()
     }

@@ -29,7 +29,7 @@ pub use crate::world::Prefetched;
 
 /// Bytes of pages that are prefetched for one request before it is applied.
 const PREFETCH_BYTES_PER_COMMAND: usize = 1 << 20;
-/// Threads that read the pages of one entry, at most.
+/// Most threads that prefetch the store's pages for one raft entry.
 const PARTS_MAX: usize = 16;
 /// Puts that one thread prefetches. It requests their pages together, which is cheaper than waking a thread for each page.
 const PUTS_PER_PART: usize = 128;
@@ -45,7 +45,7 @@ enum Progress {
     Done,
 }
 
-/// Tracks the entries and leases that other threads prepare.
+/// Tracks the raft entries and expiring leases whose data other threads read ahead, before the member's thread needs them.
 #[derive(Debug, Default)]
 pub(super) struct Prefetch {
     is_on: bool,
@@ -54,7 +54,7 @@ pub(super) struct Prefetch {
 }
 
 impl Prefetch {
-    /// Whether the pages of entries are prefetched, because the member is under memory pressure.
+    /// Whether the member is under memory pressure, and so prefetches the store's pages that each raft entry needs.
     pub(super) fn is_on(&self) -> bool {
         self.is_on
     }
@@ -82,7 +82,8 @@ impl Prefetch {
         driver.apply_queue().set_limit(Index(held.map_or(u64::MAX, |index| index.0 - 1)));
     }
 
-    /// Starts prefetch jobs for the unapplied entries. Returns true if another pass is due, because a held entry needs no job.
+    /// Starts prefetch jobs for the unapplied raft entries. Returns true if an entry that waits for its prefetch needs no job:
+    /// the member's loop must then run again to apply it.
     pub(super) fn start(
         &mut self,
         world: &impl World,
@@ -119,7 +120,8 @@ impl Prefetch {
         }
     }
 
-    /// Whether the pages of the `due` leases are in memory. If not, starts to read them. A pass follows when that is done.
+    /// Whether the expired leases in `due` can be revoked now. Under memory pressure, first prefetches their pages, and returns
+    /// false until that is done. The end of the prefetch wakes the member.
     pub(super) fn has_leases(
         &mut self,
         world: &impl World,
@@ -220,7 +222,7 @@ fn prepare(world: &impl World, settings: &Settings, view: &View, entry: &Entry) 
     1
 }
 
-/// Has other threads read the pages that an entry needs. Returns the number of jobs started.
+/// Starts jobs on other threads that prefetch the store's pages for applying `entry`. Returns the number of jobs.
 fn read_pages(world: &impl World, view: &View, entry: &Entry) -> usize {
     let (index, term) = (Index(entry.index), Term(entry.term));
     let batch = Arc::new(decode_batch(entry.clone()).unwrap_or_default());

@@ -30,7 +30,7 @@ pub(super) struct Promotion {
 }
 
 impl Promotion {
-    /// Promotes a learner that has caught up and should become a voter by itself.
+    /// On the leader, proposes to promote one learner that has caught up, if automatic promotion is on for it.
     pub(super) fn promote(
         &mut self,
         now: Instant,

@@ -28,9 +28,9 @@ struct Queued {
 #[derive(Default)]
 pub(super) struct Proposals {
     queue: VecDeque<Queued>,
-    /// Requests in the queue.
+    /// Number of requests in all batches that wait to be proposed.
     requests: usize,
-    /// Bytes of the batches in the queue.
+    /// Total size of the batches that wait to be proposed.
     bytes: usize,
     /// Earliest time of the next proposal while checkpoints do not keep up with the writes.
     paused_until: Option<Instant>,
@@ -74,7 +74,7 @@ impl Proposals {
         match writes {
             _ if self.queue.is_empty() => false,
             0 => true,
-            // A stuck disk gets one write more than usual: followers that acknowledge its entries show that their disks work.
+            // If the local disk is stuck, allow one extra log write: followers that acknowledge it show that their disks work.
             _ if is_disk_stuck => writes <= limits::LOG_WRITES_IN_FLIGHT,
             _ => {
                 writes < limits::LOG_WRITES_IN_FLIGHT
@@ -105,7 +105,8 @@ impl Proposals {
         self.queue.push_front(queued);
     }
 
-    /// Removes the lessor's batch, which may be wrong in a later term, and batches joined with it. Returns their submitters.
+    /// Dequeues the lease expiries and TTL updates, which may be wrong in a later term, with the batches joined to them. Returns
+    /// their submitters.
     pub(super) fn take_lessors(&mut self) -> Vec<Part> {
         self.take(|queued| queued.parts.iter().any(|part| matches!(part.owner, Owner::Lessor(_))))
     }
@@ -158,15 +159,15 @@ impl Proposals {
             return Ok(false);
         }
         let Some(queued) = self.join(settings.bounds) else { return Ok(false) };
-        // A follower sends the batch to the leader and needs no space for it, unless its log is full: then it could not append
-        // the entry, and would never know the outcome.
+        // A follower forwards the batch, so it checks for log space only if its log is full: then it could not append the
+        // leader's entry, and would never learn the outcome.
         let is_log_full = upkeep.space.is_log_full();
         let needs_space = driver.node().leads() || is_log_full;
         if needs_space && !driver.writer().has_space(1, queued.batch.byte_len()) {
             if is_log_full {
                 return Err((Unavailable::DiskFull, queued.parts));
             }
-            // Retry the batch in the pass that follows once the log's next segment is prepared.
+            // The log has no space until its next segment is prepared: requeue the batch, to be proposed then.
             self.put_back(queued);
             return Ok(false);
         }
@@ -183,8 +184,8 @@ impl Proposals {
         proposed.map(|()| true).map_err(|(unavailable, proposal)| (unavailable, proposal.parts))
     }
 
-    /// Requeues, at the front, the entries that were lost with their leader. An entry with the member's own requests, such as an
-    /// expiry, may be wrong in a later term: its parts are returned, for the caller to fail.
+    /// Requeues, at the front, proposals that a former leader did not commit. One with the member's own requests, such as a lease
+    /// expiry, may be wrong in a later term: its submitters are returned instead, to get an error.
     pub(super) fn requeue(&mut self, lost: Vec<Proposal>) -> Vec<Part> {
         let mut failed = Vec::new();
         for Proposal { parts, origin } in lost.into_iter().rev() {

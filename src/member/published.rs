@@ -15,7 +15,7 @@ pub struct Published {
     /// The current leader, if this member knows one.
     pub leader: Option<MemberId>,
     pub committed: Index,
-    /// Sizes of the store.
+    /// The storage engine's sizes in bytes, and its counts of records and files.
     pub sizes: Statistics,
     /// Whether the disk has no free space for the log or the next checkpoint. With a full log, this member rejects writes.
     pub is_disk_full: bool,

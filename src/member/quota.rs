@@ -26,7 +26,7 @@ use crate::world::{Measurement, World};
 /// Percentage of the quota at which the member warns. It warns again only after the use has fallen below `WARNING_OVER`.
 const WARNING: u64 = 80;
 const WARNING_OVER: u64 = 75;
-/// The alarm is disarmed when a twentieth of the quota is free.
+/// The NOSPACE alarm is disarmed only when more than `1 / MARGIN` of the quota is free.
 const MARGIN: u64 = 20;
 /// Pause after a request to disarm the NOSPACE alarm, before the next one.
 const RETRY: Duration = Duration::from_secs(1);
@@ -38,34 +38,34 @@ impl Quota {
         u64::try_from(self.bytes).ok().filter(|bytes| *bytes > 0)
     }
 
-    /// Whether the alarm can be disarmed while `in_use` bytes are in use, and will not soon be raised again.
+    /// Whether `in_use` bytes are far enough below the quota to disarm the NOSPACE alarm without it soon being raised again.
     fn has_space(self, in_use: u64) -> bool {
         let Some(bytes) = self.bytes() else { return true };
         in_use + self.request_cost.max(bytes / MARGIN) < bytes
     }
 }
 
-/// When to warn about the quota, and when to disarm the NOSPACE alarm.
+/// Tracks the store's size against its quota, to decide when to log a warning and when to disarm the NOSPACE alarm.
 #[derive(Debug, Default)]
 pub(super) struct QuotaWatch {
     is_nearly_used: bool,
     /// Time of the first check of the quota, shortly after the start.
     begun: Option<Instant>,
-    /// Whether the quota was used up, or too nearly so to disarm the alarm, at any check since the start.
+    /// Whether the store was too full to disarm the NOSPACE alarm at any check since this member started.
     was_full: bool,
     is_disarming: bool,
     disarm_from: Option<Instant>,
 }
 
 impl QuotaWatch {
-    /// Records that the request to disarm the alarm has ended, applied or not.
+    /// Records that this member's proposal to disarm the NOSPACE alarm has ended, whether it was applied or not.
     pub(super) fn disarmed(&mut self, now: Instant) {
         debug_assert!(self.is_disarming, "invariant: a request to disarm has one outcome");
         self.is_disarming = false;
         self.disarm_from = Some(now + RETRY);
     }
 
-    /// Records how much is in use. Returns whether the quota is nearly used up, if that has changed.
+    /// Compares `in_use` bytes with the quota's warning level. `Some(true)` when the warning begins, `Some(false)` when it ends.
     fn update_usage(&mut self, quota: Quota, in_use: u64) -> Option<bool> {
         let percentage = if self.is_nearly_used { WARNING_OVER } else { WARNING };
         let is_so = quota.bytes().is_some_and(|bytes| in_use >= bytes / 100 * percentage);
@@ -78,7 +78,7 @@ impl QuotaWatch {
         is_due && !self.is_disarming && self.disarm_from.is_none_or(|from| now >= from)
     }
 
-    /// Warns if the quota is nearly used up. Once there is free space, returns the batch that disarms the alarm.
+    /// Warns if the quota is nearly used up. Once there is free space, returns a batch to propose that disarms the NOSPACE alarm.
     pub(super) fn check(
         &mut self,
         now: Instant,
@@ -126,7 +126,8 @@ impl QuotaWatch {
     }
 }
 
-/// Whether this member disarms the NOSPACE alarm of `member`. An alarm of an id that was never a member is a client's, and stays.
+/// Whether this member is responsible for disarming the NOSPACE alarm of `member`. False for an id that was never a member: a
+/// client has raised that alarm.
 fn disarms_for(
     world: &impl World,
     settings: &Settings,

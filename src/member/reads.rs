@@ -32,7 +32,7 @@ impl Reads {
         self.0.extract_if(.., |reader| now.duration_since(reader.since) > timeout).collect()
     }
 
-    /// Requests one read index for all readers.
+    /// Requests one read index for all waiting reads and lease requests. A follower forwards the latter to its leader instead.
     pub(super) fn request_index(
         &mut self,
         world: &impl World,

@@ -42,9 +42,9 @@ pub struct Bounds {
     pub entry_requests: usize,
     /// Units of work that a pass spends on applying entries ([`limits::APPLY_WORK_PER_PASS`]). At least 1.
     pub apply_work: usize,
-    /// Memory of unwritten changes after which a checkpoint begins.
+    /// A checkpoint begins once the store's changes that are not in its files yet take this much memory.
     pub heap_bytes: u64,
-    /// The size from which an entry is worth waking another thread to [prepare](crate::prefetch) it.
+    /// For a raft entry of at least this size, another thread [decodes it and looks up its keys](crate::prefetch) in advance.
     pub prepared_bytes: usize,
 }
 

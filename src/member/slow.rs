@@ -12,13 +12,13 @@ use crate::waiters::Origin;
 #[derive(Clone, Debug)]
 pub struct SlowEntry {
     entry: Bytes,
-    /// The position in the entry at which the requests of the notified shard begin.
+    /// Number of requests in the slow entry that come before those of the shard that receives this copy.
     first: usize,
     stages: Stages,
 }
 
 impl SlowEntry {
-    /// Decodes the shard's request at `position`, and returns it with the time that its entry spent in each stage.
+    /// Decodes request `position` of one shard's batch in the slow entry. Returns it with the times of the entry's stages.
     #[must_use]
     pub fn request(&self, position: usize) -> Option<(Command, Stages)> {
         let batch = Batch::decode(self.entry.clone()).ok()?;
@@ -31,9 +31,9 @@ impl SlowEntry {
         Box::new(Self { first, ..self.clone() })
     }
 
-    /// Keeps an entry for a warning about slow requests, if it took more than half of `slow_request`.
+    /// Keeps a raft entry for slow-request warnings, if it took over half of `slow_request` from being queued to being published.
     pub(super) fn of(origin: Origin, stages: Stages, slow_request: Duration) -> Option<Self> {
-        // An entry counts as slow at half of the limit, since a request may also have waited in its shard.
+        // Half of `slow_request` already counts as slow, since a request may also have waited in its shard before it was queued.
         let took = stages.published.duration_since(origin.queued);
         let is_slow = took > slow_request / 2;
         is_slow.then_some(Self { entry: origin.entry, first: 0, stages })

@@ -55,7 +55,7 @@ impl<D: Disk> Snapshots<D> {
         self.arrived.is_some() || self.is_installing
     }
 
-    /// Whether raft has agreed to a snapshot that is not installed yet.
+    /// Whether a received snapshot is being installed: raft wants it, but it has not replaced the store yet.
     pub(super) fn is_installing(&self) -> bool {
         self.is_installing
     }
@@ -78,7 +78,7 @@ impl<D: Disk> Snapshots<D> {
         let Some(arrived) = self.arrived.take() else { return Ok(()) };
         let Arrived { message, incoming } = *arrived;
         if !driver.node().wants_snapshot(&message) {
-            // Step an unneeded snapshot's message, so that raft responds to the leader. `reject` marks one for a repair.
+            // Pass the unneeded `MsgSnapshot` to raft, so that it responds to the leader. Skip one for a repair (`reject`).
             if !message.reject {
                 driver.step(message)?;
             }

@@ -7,23 +7,23 @@ use std::time::{Duration, Instant};
 use crate::waiters::Origin;
 use crate::write_times::WriteTimes;
 
-/// How long an entry spent in each stage.
+/// The latency of a raft entry by stage: queueing, log write, replication and applying.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stages {
     /// From the arrival of the first request of a shard's batch until the entry was proposed.
     pub queue: Duration,
-    /// From the proposal until this member had written the entry to its log.
+    /// Time from an entry's proposal until this member had written the entry to its log.
     pub log_write: Duration,
-    /// From the end of this member's log write until a quorum had acknowledged the entry.
+    /// Time from the end of this member's log write of an entry until a quorum had acknowledged the entry.
     pub replication: Duration,
-    /// From the commit until the entry was applied and published.
+    /// Time from an entry's commit until it was applied and visible to readers.
     pub apply: Duration,
     /// When the entry was published.
     pub published: Instant,
 }
 
 impl Stages {
-    /// The stages of an entry that was published at `published`. Applying and publishing it took `apply`.
+    /// Splits an entry's latency into stages. It became visible at `published`; applying and publishing it took `apply`.
     pub(super) fn of(
         origin: &Origin,
         (published, apply): (Instant, Duration),

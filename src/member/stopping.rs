@@ -14,8 +14,8 @@ use crate::upkeep::Upkeep;
 use crate::waiters::MemberDriver;
 use crate::world::{World, priority_of};
 
-/// How long a shutdown waits for a checkpoint. The sum of this, the limits for draining and for the transfer, and the time for
-/// closing sockets is below 30 s, after which Kubernetes kills a process.
+/// How long a shutdown waits for its checkpoint. With the limits for draining calls, transferring leadership and closing sockets,
+/// the sum is below 30 s, after which Kubernetes kills a process.
 const LAST_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long a leader that shuts down waits until another member leads. Two election timeouts if that is less.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,22 +29,22 @@ pub enum End {
     Removed,
 }
 
-/// Progress of a stop.
+/// Progress of a member's graceful shutdown.
 #[derive(Default)]
 pub(super) struct Stopping {
     /// Number of shards that have responded to all their calls and closed their connections.
     pub(super) drained: usize,
     /// Whether the lessor was asked to checkpoint all leases.
     has_saved_leases: bool,
-    /// Until when this member waits for another leader.
+    /// Deadline of the leadership transfer at shutdown. `None` until the transfer begins.
     transfer_until: Option<Instant>,
-    /// Until when this member waits for a checkpoint of the data.
+    /// Deadline of the store's final checkpoint at shutdown.
     checkpoint_until: Option<Instant>,
-    /// Whether the stop has requested its checkpoint.
+    /// Whether the shutdown has requested the store's final checkpoint.
     has_checkpoint: bool,
-    /// Whether the stop has given up on its checkpoint, for lack of time or disk space.
+    /// Whether the shutdown has given up on the store's final checkpoint, for lack of time or disk space.
     has_no_checkpoint: bool,
-    /// Whether the stop has started work for which `Member::pass` must run.
+    /// Whether the shutdown has started work, such as a leadership transfer, for which `Member::pass` must run.
     pub(super) needs_pass: bool,
 }
 
@@ -72,7 +72,7 @@ impl Stopping {
         leases.lessor.is_settled()
     }
 
-    /// Whether another member leads, or the transfer has timed out. The first call begins the transfer.
+    /// Transfers leadership at shutdown. True once another member leads, no successor is available, or the time is up.
     pub(super) fn has_transferred(
         &mut self,
         world: &impl World,

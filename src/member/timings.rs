@@ -12,7 +12,7 @@ pub(super) struct Timings {
     pub(super) commit: Commit,
     /// Whether the member's thread has served reads since the previous pass. If so, it does not block for a log write.
     pub(super) has_served_reads: bool,
-    /// After this time, the current pass begins no further slice of applying entries.
+    /// Deadline for applying entries in the current pass of the member's loop. No further slice of that work begins after it.
     pub(super) turns_until: Instant,
 }
 
@@ -32,11 +32,11 @@ pub(super) struct Commit {
     since: Option<Instant>,
     /// Time that the thread was blocked in log writes during the running measurement, from which it is subtracted.
     writing: Duration,
-    /// The last entry that was published.
+    /// The index of the last raft entry that was applied and made visible to readers.
     published: Index,
 }
 
-/// How long a commit took.
+/// How long committed raft entries have waited to be applied and made visible to readers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Took {
     pub(super) duration: Duration,
@@ -45,7 +45,7 @@ pub(super) struct Took {
 }
 
 impl Commit {
-    /// Starts to measure how long committed entries wait to be applied. Does nothing, and skips `now`, if a measurement runs.
+    /// Starts to time how long committed entries wait to be applied. If the timer already runs, does not even call `now`.
     pub(super) fn begin(&mut self, now: impl FnOnce() -> Instant) {
         if self.since.is_none() {
             self.since = Some(now());
@@ -53,13 +53,13 @@ impl Commit {
         }
     }
 
-    /// Excludes `took`, during which the thread was blocked in a log write, from the measurement.
+    /// Subtracts `took`, for which the thread was blocked in a log write, from the measured wait of committed entries.
     pub(super) fn pause(&mut self, took: Duration) {
         self.writing += took;
     }
 
-    /// Returns how long committed entries have waited, now that those up to `applied` are published. If none is new and
-    /// `may_wait` is set, the measurement continues: the entries wait for a prefetch, or are partly applied.
+    /// Returns how long committed entries have waited, now that those up to `applied` are visible to readers. The timer keeps
+    /// running if `applied` is unchanged and `may_wait` is set: the entries wait for a prefetch, or are partly applied.
     pub(super) fn end(&mut self, now: Instant, applied: Index, may_wait: bool) -> Took {
         let Some(since) = self.since else {
             return Took { duration: Duration::ZERO, is_published: false };

@@ -10,7 +10,7 @@ use crate::settings::Settings;
 use crate::waiters::{Key, MemberDriver};
 use crate::world::{Response, World};
 
-/// Requested transfers that have no response yet.
+/// The `MoveLeader` requests that wait for their transfer of leadership to complete or time out.
 #[derive(Default)]
 pub(super) struct Transfers(Vec<Transfer>);
 

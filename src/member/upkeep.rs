@@ -27,9 +27,9 @@ pub(super) struct Upkeep<D> {
     pub(super) checkpoints: Checkpoints,
     /// Whether a stopping member has requested a checkpoint that has not begun yet.
     pub(super) wants_checkpoint: bool,
-    /// Earliest time of the next merge, after one found the disk full.
+    /// After a full disk, the storage engine's background merges pause until this time.
     merges_from: Option<Instant>,
-    /// When the running compaction began to remove changes, and when its latest job began.
+    /// Start times of the first and the latest background job of the running compaction. `None` if no compaction runs.
     compaction: Option<(Instant, Instant)>,
     pub(super) defragmentation: Defragmentation,
 }
@@ -48,7 +48,8 @@ impl<D: Disk> Upkeep<D> {
         }
     }
 
-    /// Starts the jobs that are due. All applied entries must be published. Returns when to try again, if no event comes before.
+    /// Starts the storage engine's due jobs, such as checkpoints. All applied entries must be published. If a compaction has to
+    /// wait for lagging watchers, returns the time at which to call again.
     pub(super) fn start_jobs(
         &mut self,
         world: &impl World<Disk = D>,

@@ -21,11 +21,11 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(crate) struct V2Expiry {
     /// Number of v2 events that the store keeps (`--v2-history`).
     history: u64,
-    /// When the first node expires, in nanoseconds of Unix time, as of the index `as_of`.
+    /// The earliest expiration of any v2 node, in nanoseconds of Unix time, as of the v2 index `as_of`.
     first: Option<i64>,
     as_of: Option<u64>,
     under_way: bool,
-    /// Earliest time of the next proposal, after a failed one.
+    /// After a failed proposal: the earliest time at which the expiry of v2 nodes is proposed again.
     propose_from: Option<Instant>,
 }
 
@@ -43,7 +43,7 @@ impl V2Expiry {
         }
     }
 
-    /// Whether [`V2Expiry::propose`] would propose something, at `unix` nanoseconds.
+    /// Whether [`V2Expiry::propose`] would expire v2 nodes now. `unix` is the current Unix time in nanoseconds.
     pub(crate) fn wants_to_propose(&self, now: Instant, unix: i64) -> bool {
         let waits = self.propose_from.is_some_and(|from| now < from);
         !self.under_way && !waits && self.first.is_some_and(|first| first <= unix)
@@ -62,7 +62,7 @@ impl V2Expiry {
         Some(batch)
     }
 
-    /// Records that the proposed expiry was applied.
+    /// Records that the entry that expires v2 nodes was applied, so that the next one may be proposed.
     pub(crate) fn applied(&mut self) {
         debug_assert!(self.under_way, "invariant: an expiry of v2 has one outcome");
         self.under_way = false;

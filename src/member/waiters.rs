@@ -30,19 +30,19 @@ pub(super) enum Owner {
         shard: usize,
         key: Key,
     },
-    /// The lessor, with the term in which it proposed the batch.
+    /// The lessor proposed this batch of lease expiries and TTL checkpoints, in the given term.
     Lessor(Term),
     V2Expiry,
     /// This member's own request to disarm the NOSPACE alarm.
     Quota,
-    /// The automatic promotion of a learner.
+    /// This member's own request to promote a learner automatically.
     Promotion,
 }
 
 /// An entry of this member whose outcome is not known yet.
 pub struct Proposal {
     pub(super) parts: Vec<Part>,
-    /// When the entry was proposed, and what is in it. `None` for a membership change.
+    /// The proposed entry's bytes, with the times at which it was queued and proposed. `None` for a membership change.
     pub(super) origin: Option<Origin>,
 }
 
@@ -55,14 +55,14 @@ pub(super) struct Origin {
 }
 
 impl Proposal {
-    /// A change of the members, which a shard has requested.
+    /// Creates the proposal for a membership change, whose outcome goes to request `key` of `shard`.
     pub(super) fn of_change(shard: usize, key: Key) -> Self {
         let owner = Owner::Shard { shard, key };
         Self { parts: vec![Part { owner, requests: 1 }], origin: None }
     }
 }
 
-/// Reads or requests that wait for a read index.
+/// Linearizable reads or lease requests that wait for a read index.
 pub struct Reader {
     pub(super) since: Instant,
     pub(super) purpose: Purpose,
@@ -71,8 +71,8 @@ pub struct Reader {
 pub(super) enum Purpose {
     /// Linearizable reads of one shard, which share a read index.
     Reads { shard: usize, key: Key },
-    /// Requests of a shard about leases.
+    /// Lease renewals and TTL queries from one of this member's shards.
     Leases { shard: usize, requests: Vec<(Key, LeaseRequest)> },
-    /// Requests of a peer about leases.
+    /// Lease renewals and TTL queries that a peer has forwarded.
     PeerLeases { ticket: Ticket, requests: Vec<LeaseRequest> },
 }

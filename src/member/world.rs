@@ -28,7 +28,7 @@ use crate::slow::SlowEntry;
 use crate::stages::Stages;
 use crate::waiters::{Key, Ticket};
 
-/// This member's number for a request that it sent to a peer, by kind.
+/// Identifies a request that this member has sent to a peer, so that the response can be matched to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestId {
     Leases(usize),
@@ -69,7 +69,7 @@ pub enum Response {
         view: View,
         /// How long the batch's entry spent in each stage. `None` for a membership change.
         stages: Option<Stages>,
-        /// The batch's entry, for a warning about slow requests. `None` if it was fast.
+        /// The raft entry with the proposed requests, to log a warning if they were slow. `None` if they were fast.
         slow: Option<Box<SlowEntry>>,
     },
     /// A batch was not proposed, or its outcome will never be known.
@@ -118,9 +118,9 @@ pub struct Installed {
 /// The result of a prefetch on another thread.
 #[derive(Debug)]
 pub enum Prefetched {
-    /// One prefetch job of a log entry has ended. `prepared` is `None` for an invalid entry, which fails when it is applied.
+    /// A job has read store pages that a raft entry needs. `prepared` is `None` for an invalid entry, which fails when applied.
     Entry { index: Index, term: Term, prepared: Option<crate::raft::Prepared> },
-    /// The pages of the leases that expire next were read.
+    /// The store's pages for the leases that expire next were read into memory.
     Leases,
 }
 
@@ -144,7 +144,7 @@ pub enum PeerEvent {
 pub struct Written {
     pub result: Result<Completed, WriteError>,
     pub waiting: Waiting,
-    /// Bytes of data in the write's entries.
+    /// Total payload bytes of the raft entries in this WAL write.
     pub bytes: usize,
     pub begun: Instant,
     pub ended: Instant,
@@ -153,7 +153,7 @@ pub struct Written {
 /// The connection to another member, and what that member has reported on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Connection {
-    /// How long there has been a connection in both directions.
+    /// How long this member and the peer have been connected in both directions.
     pub age: Duration,
     /// The highest cluster version that the peer understands; `None` if it has not reported one.
     pub understands: Option<Version>,
@@ -190,11 +190,11 @@ pub enum Measurement<'a> {
     DefragmentationBegun,
     DefragmentationEnded(Duration),
     RequestsFailed(usize),
-    /// Read indexes that were not confirmed in time, and are requested again.
+    /// Number of read index requests that were not confirmed in time, and are sent again.
     ReadsRepeated(usize),
     ReadsFailed(usize),
     LeasesRenewed(u64),
-    /// The pages of an entry are prefetched.
+    /// The member has begun to prefetch the store pages that one raft entry needs.
     EntryPrefetched,
     /// The installation of a snapshot has begun (`true`) or ended (`false`).
     Installing(bool),
@@ -210,13 +210,13 @@ pub trait World: 'static {
 
     /// The monotonic clock.
     fn now(&self) -> Instant;
-    /// Nanoseconds of Unix time.
+    /// The current wall-clock time, in nanoseconds since the Unix epoch.
     fn unix_nanoseconds(&self) -> i64;
     /// Runs `job` in the background, and delivers the event that it returns to the member.
     fn spawn(&self, job: impl Future<Output = Event<Self::Disk>> + 'static);
 
-    /// Starts a write to the log. It returns the result if the write is done already, else an [`Event::Written`] arrives
-    /// later. With `after_messages` the write begins after the messages that were sent in this pass have left.
+    /// Starts a WAL write. Returns its result if it completes at once; otherwise [`Event::Written`] follows. With
+    /// `after_messages`, the write begins only after the raft messages of this pass of the member's loop have left.
     fn write(&self, write: Write, waiting: Waiting, after_messages: bool) -> Option<Written>;
     /// Prepares the data directory for a checkpoint in `format`. The future must complete before the checkpoint is written.
     fn prepare_checkpoint(&self, format: Format) -> impl Future<Output = ()> + 'static;
@@ -230,7 +230,7 @@ pub trait World: 'static {
 
     /// Sends a response to a shard.
     fn respond(&self, shard: usize, response: Response);
-    /// Shows new data to all readers.
+    /// Makes the member's newest view of the store, and its raft status, visible to readers on all shards.
     fn publish(&self, published: Published);
     /// Applies the logins and token invalidations of published entries. Called before the responses that depend on them.
     fn update_tokens(&self, changes: Vec<auth::Change>);

@@ -14,7 +14,7 @@ use urd_wal::Waiting;
 const LONE_WRITE_TRIAL_INTERVAL: Duration = Duration::from_millis(250);
 /// The log shard blocks during the write of a lone request if writes typically take less than this.
 const LONE_WRITE_TIME_MAX: Duration = Duration::from_millis(1);
-/// Number of recent writes whose times are kept: more than can be in flight while an entry waits for its own write.
+/// Number of recent log writes whose times are kept: more than can be in flight while an entry waits to become durable.
 const WRITES_KEPT: usize = 16;
 
 /// Typical durations of small log writes: of those that block the thread, and of those in an async task.
@@ -23,7 +23,7 @@ pub(super) struct WriteTimes {
     task: Typical,
     /// The end of the last log write that blocked the thread.
     waited: Instant,
-    /// When the last writes ended, and how long they took.
+    /// The end time and the duration of each recent log write.
     last: VecDeque<(Instant, Duration)>,
 }
 
@@ -69,11 +69,11 @@ impl WriteTimes {
     }
 }
 
-/// A running estimate of the median. A few slow writes hardly change it.
+/// A running estimate of the median duration of log writes. A few slow writes hardly change it.
 struct Typical(Duration);
 
 impl Typical {
-    /// Raises or lowers the estimate by an eighth, towards `took`.
+    /// Raises or lowers the estimated median write time by an eighth, towards the measured time `took`.
     fn move_towards(&mut self, took: Duration) {
         self.0 = if took > self.0 { self.0 * 9 / 8 } else { self.0 * 7 / 8 };
     }

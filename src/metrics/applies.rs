@@ -59,7 +59,7 @@ fn operation(outcome: &Outcome) -> Option<usize> {
     }
 }
 
-/// A histogram for each of [`OPERATIONS`].
+/// Histograms of the time that applying a request takes, one for each of [`OPERATIONS`].
 #[derive(Debug)]
 pub(super) struct Applies([Histogram<20>; OPERATIONS.len()]);
 

@@ -10,7 +10,7 @@ use crate::rpc::counters::Calls;
 pub struct Saved {
     /// Watchers that share another watcher's watch at the cluster.
     pub watchers: usize,
-    /// Watch responses that the cluster did not have to send.
+    /// Number of watch responses that the cluster did not have to send, because the proxy's watchers share watches.
     pub events: u64,
     /// Responses in the cache.
     pub cached: usize,

@@ -32,12 +32,12 @@ pub struct Server {
     checks: ArcSwap<BTreeMap<(&'static str, &'static str), Checks>>,
 }
 
-/// Outcomes of one health check.
+/// How often one health check has passed and failed, and its latest result.
 #[derive(Clone, Copy, Debug, Default)]
 struct Checks {
     passed: u64,
     failed: u64,
-    /// Result of the last check.
+    /// Whether this health check passed the last time that it ran.
     passes: bool,
 }
 

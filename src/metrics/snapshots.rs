@@ -49,7 +49,7 @@ impl Metrics {
         number
     }
 
-    /// Counts the end of a download, complete or not.
+    /// Records the duration of a client's snapshot download, complete or not. `number` comes from `snapshot_begun`.
     pub fn snapshot_ended(&self, number: u64) {
         if let Some(begun) = self.snapshots.under_way.load().get(&number) {
             self.snapshots.durations.observe(begun.elapsed());

@@ -29,13 +29,13 @@ pub struct StageCounts([Counts; 5]);
 
 #[derive(Clone, Copy, Debug)]
 struct Counts {
-    /// The number of all durations, those above the last bound included.
+    /// The histogram's total count of samples, including those above its last bucket.
     all: u64,
     buckets: [u64; 24],
 }
 
 impl StageCounts {
-    /// Median and 99th percentile of each stage since `before`, in seconds. `None` for a stage without requests.
+    /// Median and 99th percentile in seconds of each write stage, since the copy `before` was taken. `None` without new samples.
     pub fn percentiles_since(&self, before: &Self) -> [Option<[f32; 2]>; 5] {
         std::array::from_fn(|stage| {
             let quantile = |part| self.0[stage].quantile_since(&before.0[stage], part);
@@ -45,7 +45,8 @@ impl StageCounts {
 }
 
 impl Counts {
-    /// The quantile `part` (0 to 1) of the durations since `before`, in seconds. Interpolated in a bucket, as in Prometheus.
+    /// The quantile `part` (0 to 1), in seconds, of the samples added since `before`, an earlier copy of this histogram.
+    /// Interpolates within a bucket, as Prometheus does. `None` without new samples.
     fn quantile_since(&self, before: &Self, part: f64) -> Option<f32> {
         let all = self.all.checked_sub(before.all).filter(|all| *all > 0)?;
         let (mut rank, mut lower) = (all as f64 * part, 0.0);

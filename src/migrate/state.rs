@@ -56,12 +56,12 @@ pub struct Progress {
     pub phase: Option<Phase>,
     /// The newest revision of this cluster.
     pub revision: i64,
-    /// While switching: whether compactions, leases and users match etcd's.
+    /// During the switch from etcd to this cluster: whether the copied compactions, leases and users match etcd's.
     pub is_settled: bool,
 }
 
 impl Progress {
-    /// Whether the copy is not complete, or the migration was aborted.
+    /// Whether etcd's snapshot is not completely copied yet, or the migration was aborted.
     pub fn is_incomplete(&self) -> bool {
         matches!(self.phase, Some(Phase::Copying | Phase::Aborted))
     }
@@ -95,7 +95,7 @@ impl Migration {
         (before < FORWARDED_BYTES_MAX).then_some(waiting)
     }
 
-    /// Whether this member has had a complete copy since its start, and so can check the permissions for keys and leases.
+    /// Whether this member has had all of etcd's data at some time since its start, and so can check key and lease permissions.
     pub fn has_copied(&self) -> bool {
         self.has_copied.load(Relaxed)
     }
@@ -137,8 +137,8 @@ impl Migration {
         is_aborted.wait_for(|it| *it).await.expect("invariant: the sender is borrowed");
     }
 
-    /// Updates the progress from a published view. Only needed if the view has a [`Mirror`](urd_store::mirror::Mirror), or
-    /// while [`Migration::is_on`].
+    /// Updates the migration's progress from a published view. Only needed if the view has a
+    /// [`Mirror`](urd_store::mirror::Mirror), or while [`Migration::is_on`].
     pub fn update_progress(&self, view: &View) {
         let begins = self.client.is_some() && is_empty(view);
         let copied = view.mirror().map(|mirror| mirror.cluster_id);

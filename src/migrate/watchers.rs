@@ -6,7 +6,7 @@ use urd_proto::urdpb::Watchers;
 const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
 const STREAMS: &str = "etcd_debugging_mvcc_watch_stream_total";
 
-/// The watchers at each endpoint of `--migrate-from`. Takes up to two seconds.
+/// Reads the number of watchers from the metrics of each etcd endpoint in `--migrate-from`. Takes up to two seconds.
 pub async fn count(client: &Client) -> Vec<Watchers> {
     let pages = client.get_each("/metrics").await.into_iter();
     let counts = pages.map(|(endpoint, page)| match page.and_then(|page| parse(&page)) {

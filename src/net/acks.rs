@@ -9,7 +9,7 @@ pub(super) const HOLD: Duration = Duration::from_millis(1);
 /// The acknowledgements of pings that a connection holds back.
 #[derive(Default)]
 pub(super) struct Acks {
-    /// The time since which the oldest acknowledgement is held back.
+    /// Since when the connection's oldest unsent HTTP/2 PING acknowledgement is delayed. `None` if there is none.
     pub(super) since: Cell<Option<Instant>>,
     /// The connection is in [`HeldAcks`](super::held_acks::HeldAcks), whose timer wakes it to send delayed PING acknowledgements.
     pub(super) is_listed: Cell<bool>,

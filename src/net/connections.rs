@@ -142,7 +142,7 @@ impl Connections {
     pub(super) fn open(self: &Rc<Self>) -> Open {
         let is_first = self.controls.borrow().is_empty();
         if is_first {
-            // Bring the tick up to date, and wake the timeout task: it sleeps while there are no connections.
+            // The task that checks timeouts sleeps while there are no connections, so update its stale clock and wake it.
             self.tick.set(self.tick_at(Instant::now()));
             self.alarm.ring();
         }
@@ -153,12 +153,12 @@ impl Connections {
         Open { connections: Rc::clone(self), control, key, number: self.statistics.accepted.get() }
     }
 
-    /// The time since the start in units of [`Options::tick`], as of the last check of timeouts.
+    /// A coarse clock: the time since this registry was created, in units of [`Options::tick`], as of the last timeout check.
     pub(super) fn tick(&self) -> u64 {
         self.tick.get()
     }
 
-    /// Seconds since the start, as of the last check of timeouts.
+    /// A coarse clock: the seconds since this registry was created, as of the last timeout check.
     pub(super) fn second(&self) -> u64 {
         let nanos = u128::from(self.tick.get()) * self.options.tick.as_nanos();
         u64::try_from(nanos / 1_000_000_000).unwrap_or(u64::MAX)
@@ -199,8 +199,8 @@ impl Connections {
         }
     }
 
-    /// Wakes a connection that has used up the limits of one poll, after the executor has checked the other sockets. If the
-    /// connection's task woke itself, the executor would not check them for up to 100 ms.
+    /// Wakes a connection that has yielded at its per-poll limit of bytes or requests, once the executor has polled the other
+    /// sockets. If the connection's task woke itself, the executor would not poll them for up to 100 ms.
     pub(super) fn continue_later(self: &Rc<Self>, control: &Rc<Control>) {
         if control.is_busy.replace(true) {
             return;
@@ -220,7 +220,7 @@ impl Connections {
         }
     }
 
-    /// Handles the connections' timeouts. Returns the time until the next call, or `None` to wait for the [`Alarm`].
+    /// Expires connection timeouts and call deadlines. Returns how long to sleep until the next check; `None`: until [`Alarm`].
     fn on_time(&self, now: Instant) -> Option<Duration> {
         let tick = self.tick_at(now);
         if tick != self.tick.replace(tick) {

@@ -11,14 +11,14 @@ use crate::fair::Level;
 /// The stage of a connection's life, which selects its timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// The TLS handshake and the first bytes, which show the protocol.
+    /// The connection is in its TLS handshake, or waits for the first bytes, which show the HTTP version.
     #[default]
     Handshake,
-    /// HTTP/1.1, until the next request is complete.
+    /// An HTTP/1.1 connection waits until its next request has arrived completely.
     Http1Idle,
-    /// HTTP/1.1, while a request is being answered.
+    /// An HTTP/1.1 connection has a request that the server is responding to.
     Http1Busy,
-    /// HTTP/2. The client may be silent as long as it answers pings.
+    /// The connection uses HTTP/2. Its client may be idle as long as it answers pings.
     Http2,
     /// The server has ended the connection, and waits until the client closes its side.
     Linger,
@@ -38,7 +38,7 @@ pub(super) struct Control {
     blocked_since: Cell<Option<u64>>,
     /// The last tick in which the client read response bytes. `None` while few or no bytes wait for the client.
     unread_since: Cell<Option<u64>>,
-    /// The tick of a keepalive ping after which nothing was received.
+    /// The clock tick at which the client was sent a keepalive ping. `None` if any bytes have arrived since.
     pinged: Cell<Option<u64>>,
 
     /// The connection has used up the limits of one poll, and is queued to be woken again.
@@ -111,7 +111,7 @@ impl Control {
 
     /// Checks the timeout of the current phase. Closes the connection and returns true if it has passed.
     pub(super) fn times_out(&self, options: &Options, tick: u64) -> bool {
-        // A timeout passes one tick after its limit, because it began somewhere within a tick.
+        // Compare with `>` so that no timeout fires early: the wait may have begun at the very end of the tick `since`.
         let passed =
             |since: u64, limit: Duration| tick.saturating_sub(since) > options.ticks(limit);
         let since = self.phase_since.get();

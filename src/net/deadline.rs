@@ -12,11 +12,11 @@ use slab::Slab;
 /// The largest delay with which a deadline expires, and the shortest time between two checks.
 pub(super) const GRANULARITY: Duration = Duration::from_millis(10);
 
-/// Pending deadlines, each with a value.
+/// The pending deadlines of a shard's calls, each with a value that `expire` returns once the deadline has passed.
 #[derive(Debug)]
 pub(super) struct Deadlines<T> {
     entries: RefCell<Slab<(Instant, T)>>,
-    /// A lower bound of all deadlines. `None` if there were none at the last check, and none were inserted since.
+    /// No pending deadline is earlier than this. `None` if the last `expire` left no deadline, and none was inserted since.
     earliest: Cell<Option<Instant>>,
 }
 

@@ -27,7 +27,7 @@ use crate::rpc::slow::SlowCall;
 use crate::rpc::status::DEADLINE_EXCEEDED;
 use crate::rpc::{Body, Call, Client, Code, Method, Pieces, Scope, Service, Status};
 
-/// The gateway's settings, if this request is for the gateway.
+/// The JSON gateway's settings, if it is enabled on this listener and serves this HTTP method and path.
 pub(super) fn find<'a, S: Service>(
     service: &'a S,
     scope: Scope,
@@ -107,7 +107,7 @@ fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
 
 /// A streamed response with a deadline.
 struct Timed {
-    /// The rest of the response. `None` after its end.
+    /// The source of the streamed response's remaining chunks. `None` once the response has ended.
     pieces: Option<Box<dyn Pieces>>,
     timer: Timer,
     /// The response so far ends within a line of JSON, so an error line cannot be appended.

@@ -111,7 +111,7 @@ impl Assembler {
         }
     }
 
-    /// Bytes stored so far, with the frame head.
+    /// Bytes of the request body that are buffered so far, including gRPC's 5-byte prefix.
     pub(super) fn len(&self) -> usize {
         match &self.state {
             Assembled::Nothing => 0,
@@ -171,7 +171,7 @@ impl Deframer {
         self.bytes.len()
     }
 
-    /// The next complete message.
+    /// Takes the next message from the buffered request stream. `None` until one has arrived in full.
     pub(super) fn next(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Status> {
         let Some(encoding) = self.framed else {
             return Ok((!self.bytes.is_empty()).then(|| std::mem::take(&mut self.bytes).freeze()));

@@ -30,7 +30,7 @@ pub(super) struct Handshakes {
     /// The task that resumes paused handshakes is running.
     has_pacer: Cell<bool>,
     waiting: RefCell<VecDeque<Waker>>,
-    /// The second of the last logged rejection, and the number of rejections in it.
+    /// For the log's rate limit: the second in which a TLS handshake last failed, and the number of failures in that second.
     logged: Cell<(u64, u32)>,
 }
 

@@ -24,7 +24,7 @@ use crate::rpc::Scope;
 /// How the connections of one listener are served.
 #[derive(Clone, Debug)]
 pub struct ListenerOptions {
-    /// The purpose of the listening address.
+    /// Which services this listener offers, such as gRPC, HTTP or both.
     pub scope: Scope,
     /// The certificates of an `https://` address. `None`: connections are not encrypted.
     pub identity: Option<Arc<Identity>>,

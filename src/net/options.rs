@@ -32,9 +32,9 @@ pub struct Options {
     pub body_timeout: Duration,
     /// Calls that take longer are [reported](super::Connections::set_slow_calls) to the log of slow requests.
     pub slow_after: Duration,
-    /// How often timeouts are checked.
+    /// Interval at which a shard checks the timeouts of its connections.
     pub tick: Duration,
-    /// The budget for requests and responses.
+    /// The shared memory budget against which connections count their requests and responses.
     pub memory: Arc<Memory>,
 }
 
@@ -58,18 +58,18 @@ impl Default for Options {
 }
 
 impl Options {
-    /// A duration in ticks, rounded up.
+    /// Converts `duration` to a number of intervals between timeout checks (`self.tick`), rounded up.
     pub(super) fn ticks(&self, duration: Duration) -> u64 {
         let tick = self.tick.as_nanos().max(1);
         u64::try_from(duration.as_nanos().div_ceil(tick)).unwrap_or(u64::MAX)
     }
 }
 
-/// Bytes that one poll of a connection may receive.
+/// Most bytes that a connection's task receives in one poll, so that one client cannot delay the others.
 pub(super) const POLL_RECEIVE_BYTES: usize = 64 * 1024;
-/// Requests that one poll of a connection passes to the service.
+/// Most requests that an HTTP/2 connection's task passes to the service in one poll.
 pub(super) const POLL_REQUESTS: usize = 256;
-/// For `POLL_REQUESTS`, a large request counts as one more for each multiple of this size.
+/// Each multiple of this size in a request's body counts as one more request against the per-poll limit `POLL_REQUESTS`.
 pub(super) const POLL_REQUEST_BYTES: usize = 64 * 1024;
 /// Bytes of frames that are gathered for one send. With smaller sends, clients do not grow their flow-control windows, and large
 /// responses spend most of their time waiting for window updates.
@@ -89,11 +89,11 @@ pub(super) const BODIES_BYTES_MAX: usize = 64 * limits::MIB;
 /// The memory limits of one connection, which shrink under memory pressure.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Allowance {
-    /// Most bytes of queued responses.
+    /// Most bytes of responses that may wait to be sent on one connection.
     pub(super) queued: usize,
-    /// Most bytes of requests that the service is working on.
+    /// Most bytes of one connection's requests that the service may be working on.
     pub(super) held: usize,
-    /// Most bytes of incomplete requests.
+    /// Most bytes of partly received request bodies on one connection.
     pub(super) bodies: usize,
     /// Most bytes of frames that are gathered for one send.
     pub(super) send_buffer: usize,

@@ -44,14 +44,14 @@ struct Inner {
     /// Received and not yet read: the bytes that showed the protocol, and those for which `hyper` had no space.
     unread: Vec<u8>,
     unread_taken: usize,
-    /// Bytes that this poll may still receive.
+    /// Bytes that the connection's task may still read from the socket before it yields to other connections.
     receive_left: usize,
-    /// This poll has found the socket empty. The executor wakes the task when there are new bytes.
+    /// The socket had no more bytes in the current poll of the connection's task. The executor wakes the task when some arrive.
     is_empty: bool,
 
     unsent: Vec<u8>,
     unsent_sent: usize,
-    /// `hyper` waits for space in `unsent`.
+    /// An HTTP/1.1 write by `hyper` is blocked until the send buffer `unsent` has space.
     writer_waits: bool,
 }
 
@@ -118,7 +118,7 @@ impl Transport {
         std::mem::take(&mut self.inner.borrow_mut().unread)
     }
 
-    /// Receives once, within this poll's limit. `look` gets the bytes; their number is returned.
+    /// Reads from the socket once, within the byte limit per poll of the task. Passes the bytes to `look`; returns their number.
     pub(super) fn poll_look(
         &self,
         context: &mut Context<'_>,
@@ -155,7 +155,7 @@ impl Transport {
                     }
                     // Yield between attempts to receive: a local client may need this CPU to send its request.
                     Err(Errno::AGAIN) if begun.elapsed() < time => std::thread::yield_now(),
-                    // Give up after the timeout, at EOF or on an error. The next regular read finds the EOF or the error again.
+                    // Stop busy-polling on timeout, EOF or error. The next regular read finds the EOF or the error again.
                     _ => return false,
                 }
             }
@@ -181,7 +181,7 @@ impl Transport {
         })
     }
 
-    /// Reads at most `space` bytes. `take` gets them in one piece.
+    /// Reads at most `space` bytes, from those left unread earlier or else from the socket, and passes them to `take`.
     fn poll_read(
         &self,
         context: &mut Context<'_>,
@@ -240,7 +240,7 @@ impl Transport {
         self.poll_send_from(context, stream, unsent, unsent_sent)
     }
 
-    /// Sends all of `bytes` from `sent` on, and then returns the buffer to the shard.
+    /// Writes `bytes` from offset `sent` on to the socket. Once all are written, gives the buffer back to the shard for reuse.
     pub(super) fn poll_send_all(
         &self,
         context: &mut Context<'_>,
@@ -288,7 +288,7 @@ impl Transport {
         Poll::Ready(Ok(()))
     }
 
-    /// Leaves the rest of `bytes` to be sent by [`Transport::poll_shutdown`].
+    /// Stores `bytes`, which [`Transport::poll_shutdown`] sends from offset `sent` on before it shuts the socket down.
     pub(super) fn leave_unsent(&self, bytes: Vec<u8>, sent: usize) {
         let mut inner = self.inner.borrow_mut();
         inner.unsent = bytes;

@@ -156,8 +156,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Tells the peer that nothing more will be written, if the socket takes that at once. The connection is closed when
-    /// both halves are dropped.
+    /// Shuts down the write direction, if that is possible without waiting. The socket closes when reader and writer are dropped.
     pub(super) async fn close(&self) {
         poll_fn(|context| {
             // The result of the shutdown is ignored: the connection ends in any case.

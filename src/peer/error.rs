@@ -14,14 +14,14 @@ pub enum RefusalReason {
     WrongMember,
     /// The refused member is not in the cluster, or this member has not applied its addition yet.
     Unknown,
-    /// The refused member was removed from the cluster.
+    /// The connecting member was removed from the cluster.
     Removed,
-    /// Only members may open a connection for this purpose, or the client's certificate is not accepted.
+    /// A non-member has opened a kind of connection that only members may open, or the peer's certificate is not accepted.
     NotAllowed,
     Busy,
-    /// The process is stopping.
+    /// The member that refuses the connection is shutting down.
     Stopping,
-    /// The first frame was damaged or invalid.
+    /// The first frame of the refused connection was damaged or invalid.
     Malformed,
     /// A reason that a later version has added. The text explains it.
     Other,
@@ -30,7 +30,7 @@ pub enum RefusalReason {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{address} (member {peer}) refused: {text}")]
 pub struct Refusal {
-    /// The member that was to be reached; 0 for any.
+    /// The id of the member that the refused connection was meant for; 0 for any member.
     pub peer: MemberId,
     pub address: String,
     /// The reason for the refusal, in a form that code can match.

@@ -56,7 +56,7 @@ fn checksum(kind: u8, body: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Appends a frame. `fill` appends its body.
+/// Appends a frame of the peer protocol to `out`: a head with length, kind and checksum, and the body that `fill` writes.
 pub(super) fn put(out: &mut Vec<u8>, kind: Kind, fill: impl FnOnce(&mut Vec<u8>)) {
     let at = out.len();
     out.resize(at + HEAD_BYTES, 0);
@@ -100,8 +100,7 @@ pub(super) struct Hello {
     pub(super) purpose: Purpose,
 }
 
-/// Bytes of a HELLO's body. The first version refuses a longer one, so later versions may append to it only when no peer
-/// runs the first version any more.
+/// Size of a HELLO frame's body. The first protocol version refuses a longer one, so it cannot grow while a peer may run that.
 pub(super) const HELLO_BYTES: usize = 40;
 
 impl Hello {
@@ -149,7 +148,7 @@ pub(super) fn put_welcome(out: &mut Vec<u8>, understood: Range) {
 /// The leader priority that is assumed for a peer whose release sends none.
 pub(super) const PRIORITY_DEFAULT: u32 = 1;
 
-/// Reads the listening side's priority, which follows the versions in a WELCOME's body.
+/// Reads the peer's `--leader-priority` from the body of its WELCOME frame. Returns the default if the peer sends none.
 pub(super) fn priority(body: &[u8]) -> u32 {
     body.get(2..).and_then(|mut rest| rest.try_get_u32_le().ok()).unwrap_or(PRIORITY_DEFAULT)
 }
@@ -193,7 +192,7 @@ pub(super) fn refusal(body: &[u8]) -> Result<(RefusalReason, String), Malformed>
     Ok((reason, String::from_utf8_lossy(text).into_owned()))
 }
 
-/// A request or its response, which has the same number. The kind of a response is 0 if the request succeeded.
+/// A request to a peer or its response, matched by `number`. In a response, `kind` is 0 if the request succeeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Numbered {
     pub(super) number: u64,
@@ -231,7 +230,8 @@ impl Numbered {
 #[derive(Debug, Default)]
 pub(super) struct Deframer {
     received: BytesMut,
-    /// The sender's highest version and its inverse, from a HELLO's head. Zeros after other frames, and from the first release.
+    /// The peer's highest protocol version and a check byte, if the last frame was a HELLO. Zeros after any other frame, and if
+    /// the peer runs the first release.
     highest: [u8; 2],
 }
 
@@ -240,7 +240,7 @@ impl Deframer {
         self.received.extend_from_slice(bytes);
     }
 
-    /// The sender's highest version and its bitwise inverse, from the last frame's head, for [`Hello::decode`].
+    /// The peer's highest protocol version and its inverse as a check byte, from a HELLO frame's head, for [`Hello::decode`].
     pub(super) fn highest(&self) -> [u8; 2] {
         self.highest
     }

@@ -24,10 +24,10 @@ use super::snapshot_reader;
 const UNKNOWN_PEERS_MAX: usize = 64;
 /// Most bytes in the body of the first frame on a connection from a peer.
 const PEER_HELLO_BYTES_MAX: usize = 4 * 1024;
-/// Maximum size of a frame on the connection for messages without entries.
+/// Most bytes in a frame's body on a peer's control connection, which carries the raft messages without entries.
 const PEER_CONTROL_BYTES_MAX: usize = 64 * 1024;
 
-/// Serves a connection until it ends. With an `objection` the connection is refused, with that text.
+/// Serves a connection to the peer port until it ends. If `objection` is set, refuses the handshake with that text.
 pub(super) async fn serve(
     shared: Rc<Shared>,
     peers: Rc<Peers>,
@@ -119,7 +119,8 @@ impl Shared {
             .map_err(|text| (RefusalReason::Version, text))?;
         if hello.to != MemberId(0) && hello.to != own {
             let text = format!("this is member {own}, not {}", hello.to);
-            // etcd's log text: entrypoint scripts delete the data when they see it. As in etcd, only a known member can cause it.
+            // Keep etcd's wording: entrypoint scripts delete the member's data when they find it in the log. As in etcd, it is
+            // logged only if the sender is a known member.
             const MISMATCH: &str = "ignored streaming request; ID mismatch";
             if peers.get(hello.from).is_some() && self.logged.is_new(MISMATCH) {
                 tracing::warn!("remote-peer-id" = %hello.from, "{MISMATCH}: {text}");
@@ -284,7 +285,7 @@ struct Responses {
     wake: Notify,
     /// Notified when the writer takes the buffered responses, so that further requests can be read.
     taken: Notify,
-    /// Requests that are being processed.
+    /// Number of requests on this peer connection whose handlers are still running.
     pending: Cell<usize>,
     is_closed: Cell<bool>,
     closed: Notify,

@@ -218,7 +218,7 @@ impl Remote {
         }
     }
 
-    /// Writes queued messages, many at once, and pings at the usual interval.
+    /// Writes the queued raft messages to the peer, many in one write, and sends a ping every `ping_interval`.
     async fn send_messages(
         &self,
         shared: &Shared,

@@ -20,16 +20,16 @@ pub const HEAD_BYTES: usize = frame::HEAD_BYTES;
 #[derive(Debug)]
 pub enum Received {
     Message(Message),
-    /// The raft message of a snapshot transfer.
+    /// The first frame of a snapshot transfer, with raft's `MsgSnapshot`.
     Snapshot(Message),
-    /// The kind and body of a request or a response.
+    /// A frame with a peer's request or response: the number of its kind, and its undecoded body.
     Request(u8, Bytes),
     Ping(Bytes),
-    /// A frame whose content is not returned: its kind as a number, or the purpose of a HELLO.
+    /// Any other valid frame. Holds the number of the frame's kind, or for a HELLO that of the connection's purpose.
     Other(u8),
 }
 
-/// Encodes a frame, if `kind` is known.
+/// Encodes a frame of the peer protocol. `None` if `kind` is not the number of a frame kind.
 pub fn frame(kind: u8, body: &[u8]) -> Option<Vec<u8>> {
     let kind = Kind::try_from(i32::from(kind)).ok()?;
     let mut out = Vec::new();
@@ -37,12 +37,12 @@ pub fn frame(kind: u8, body: &[u8]) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// Decodes what `from` sends to `to`, up to the first invalid frame. Returns the error in that frame as well.
+/// Decodes the frames that member `from` has sent to `to`. Stops at the first invalid frame, and returns its error as well.
 pub fn receive(received: &[u8], from: MemberId, to: MemberId) -> (Vec<Received>, Option<String>) {
     receive_chunks([received], from, to)
 }
 
-/// Like [`receive`], for bytes that arrive in several chunks.
+/// Decodes the frames from member `from` to `to`, split over `chunks`. Stops at the first invalid frame, and returns its error.
 pub fn receive_chunks<'a>(
     chunks: impl IntoIterator<Item = &'a [u8]>,
     from: MemberId,

@@ -11,7 +11,7 @@ use urd_base::limits;
 use super::error::RequestError;
 use super::frame::Numbered;
 
-/// Raft messages for one connection.
+/// Raft messages that wait to be sent on one connection to a peer.
 #[derive(Default)]
 pub(super) struct MessageQueue {
     messages: RefCell<VecDeque<Message>>,

@@ -13,7 +13,7 @@ const FORGET_AFTER: Duration = Duration::from_secs(60);
 /// Most distinct errors that are logged within `FORGET_AFTER`, so that unknown clients cannot fill the log.
 const TEXTS_MAX: usize = 256;
 
-/// Errors that were logged. Members reconnect all the time, and a repeated error is logged once.
+/// Recently logged connection errors. Members reconnect all the time, so a repeated error is logged only once.
 #[derive(Default)]
 pub(super) struct Logged {
     /// The text of each error, with the time when it occurred last.

@@ -24,7 +24,7 @@ pub(super) struct Remote {
     pub(super) addresses: RefCell<Vec<Address>>,
     /// Small raft messages, such as heartbeats and votes, that wait for the control connection.
     pub(super) control: MessageQueue,
-    /// Messages with entries, and others that must not overtake them.
+    /// Raft messages queued for the peer's bulk connection: those with entries, and those that must not overtake them.
     pub(super) bulk: MessageQueue,
     pub(super) requests: Requests,
     pub(super) traffic: Rc<RefCell<PeerTraffic>>,
@@ -104,14 +104,14 @@ impl Remote {
         self.wake_connections();
     }
 
-    /// Wakes the connections' tasks after a change of the version that the peer must understand, or of `is_leaving`.
+    /// Wakes the tasks of this peer's connections, so that they check whether the peer was removed or its release is too old.
     pub(super) fn wake_connections(&self) {
         self.control.wake.notify_one();
         self.bulk.wake.notify_one();
         self.left.notify_waiters();
     }
 
-    /// Waits until a connection from the peer has to end. The error is that its release is too old for the cluster version.
+    /// Waits until the peer is removed (`Ok`), or its release is too old for the cluster version (`Err`).
     pub(super) async fn has_left(&self, shared: &Shared) -> Result<(), Broken> {
         while !self.is_leaving.get() {
             self.check_version(shared)?;
@@ -125,7 +125,7 @@ impl Remote {
         Some(self.outgoing_since.get()?.max(self.incoming_since.get()?))
     }
 
-    /// Checks whether the peer still understands the required version.
+    /// Fails if the peer's release is too old for the cluster version, or shares no protocol version with this member.
     pub(super) fn check_version(&self, shared: &Shared) -> Result<(), Broken> {
         let Some(understood) = self.understood.get() else { return Ok(()) };
         shared.check_versions(self.id, understood).map_err(Broken::Version)

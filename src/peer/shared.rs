@@ -31,7 +31,7 @@ const PEER_QUEUE_MESSAGES_MAX: usize = 4096;
 pub struct Options {
     pub cluster: ClusterId,
     pub member: MemberId,
-    /// The versions that this release understands: [`UNDERSTOOD`], except in tests.
+    /// The cluster versions that this release understands: [`UNDERSTOOD`], except in tests.
     pub understood: Range,
     /// This member's `--leader-priority`, which it sends to each peer that connects.
     pub priority: u32,
@@ -41,7 +41,7 @@ pub struct Options {
     pub seed: u64,
     /// Time between two pings on a connection.
     pub ping_interval: Duration,
-    /// A control or bulk connection ends if the peer sends nothing for this long.
+    /// A connection for raft messages is closed if the peer sends nothing for this long.
     pub silence_max: Duration,
     /// A connection ends if the peer reads nothing for this long.
     pub stall_max: Duration,
@@ -85,7 +85,7 @@ pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Bytes, String>>>>;
 ///
 /// A handler that holds the transport must hold it weakly.
 pub trait Handler {
-    /// Takes a valid raft message of a member.
+    /// Handles a raft message that was received from a peer and validated.
     fn message(&self, message: Message);
     /// Messages to `peer` were dropped.
     fn unreachable(&self, peer: MemberId);
@@ -106,7 +106,7 @@ pub(super) struct Shared {
     /// The instant from which the timestamps in pings are counted.
     started: Instant,
     pub(super) is_stopping: Cell<bool>,
-    /// The version that peers must understand.
+    /// The cluster version that a peer must understand, or else its connections are refused.
     pub(super) required: Cell<Version>,
     /// Number of open connections from processes that are not members.
     pub(super) non_members: Cell<usize>,

@@ -20,7 +20,7 @@ use super::error::SnapshotError;
 use super::frame::{self, Kind};
 use super::transfer::Transfer;
 
-/// A connection for a snapshot.
+/// One connection on which a snapshot's chunks arrive. The transfer can resume on another if this one breaks.
 struct Link {
     reader: Reader,
     writer: Writer,
@@ -28,7 +28,7 @@ struct Link {
     next: u64,
 }
 
-/// The newest transfer to this member: its sender, its header, and the channel that passes new connections to its reader.
+/// Lets the newest incoming snapshot resume after a reconnect: its sender, its header, and a channel for new connections.
 #[derive(Default)]
 pub(super) struct Resumable(RefCell<Option<(MemberId, Bytes, mpsc::Sender<Link>)>>);
 
@@ -50,7 +50,7 @@ impl Link {
     }
 }
 
-/// The receiving end of a transfer. If it is dropped without [`finish`](Self::finish), the transfer fails.
+/// Receives a snapshot from a peer in chunks. If it is dropped without [`finish`](Self::finish), the transfer fails.
 pub struct SnapshotReader {
     link: Link,
     /// New connections on which the sender resumes the transfer. The channel is closed when another transfer begins.
@@ -77,7 +77,7 @@ impl SnapshotReader {
             match kind {
                 Kind::Chunk if self.link.next <= self.received => {
                     (self.link.next, self.owes_ack) = (self.link.next + 1, true);
-                    // Return only a new chunk: after a reconnect, the sender repeats a chunk whose acknowledgement was lost.
+                    // Skip duplicates: after a reconnect, the sender repeats a chunk whose acknowledgement was lost.
                     if self.link.next > self.received {
                         self.received += 1;
                         return Ok(Some(body));

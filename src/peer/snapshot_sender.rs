@@ -21,7 +21,7 @@ use super::transfer::Transfer;
 /// How long the sender of a snapshot waits until the receiver has installed it.
 const PEER_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A transfer under way.
+/// The connection and the progress of a snapshot that is being sent to a peer.
 struct Sender<'a> {
     shared: &'a Shared,
     peer: &'a Remote,

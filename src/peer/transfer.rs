@@ -17,7 +17,7 @@ pub(super) struct Transfer {
 }
 
 impl Transfer {
-    /// Counts a new transfer. `attempts` selects the direction.
+    /// Counts the start of a snapshot transfer. `attempts` returns the peer's counters of either sent or received snapshots.
     pub(super) fn begin(
         traffic: &Rc<RefCell<PeerTraffic>>,
         attempts: fn(&mut PeerTraffic) -> &mut Attempts<10>,
@@ -26,7 +26,7 @@ impl Transfer {
         Self { traffic: Rc::clone(traffic), attempts, begun: Instant::now(), took: None }
     }
 
-    /// Counts the transfer as successful.
+    /// Counts the snapshot transfer as successful, and records its duration.
     pub(super) fn succeeded(mut self) {
         self.took = Some(self.begun.elapsed());
     }

@@ -62,7 +62,7 @@ impl Transport {
         }
     }
 
-    /// Queues messages. Those to unknown members are dropped.
+    /// Queues raft messages for sending to peers. Messages to unknown members are dropped.
     pub fn send(&self, messages: Vec<Message>) {
         let mut unreachable = Vec::new();
         for message in messages {
@@ -146,13 +146,13 @@ impl Transport {
         }
     }
 
-    /// The highest version that a connected peer understands.
+    /// The highest cluster version that `peer` supports. `None` if it is not connected.
     pub fn highest_version(&self, peer: MemberId) -> Option<Version> {
         let peer = self.peers.get(peer).filter(|peer| peer.connected_since().is_some())?;
         Some(peer.understood.get()?.highest)
     }
 
-    /// Since when there are control connections in both directions.
+    /// Since when this member and `peer` are connected in both directions. `None` if they are not.
     pub fn connected_since(&self, peer: MemberId) -> Option<Instant> {
         self.peers.get(peer)?.connected_since()
     }
@@ -187,7 +187,7 @@ impl Transport {
     }
 }
 
-/// Waits until `is_flushed`, which is checked at each `interval`, for [`FLUSH_TIMEOUT`] at most.
+/// Waits for the send queues to drain: checks `is_flushed` at each `interval`, for [`FLUSH_TIMEOUT`] at most.
 async fn wait_for_flush(interval: Duration, is_flushed: impl Fn() -> bool) {
     let begin = Instant::now();
     while !is_flushed() && begin.elapsed() < FLUSH_TIMEOUT {

@@ -25,7 +25,7 @@ mod format;
 const FREQUENCY: i32 = 100;
 const PERIOD_NANOSECONDS: i64 = 1_000_000_000 / FREQUENCY as i64;
 
-/// Id of the only mapping. Shared libraries are treated as part of the binary.
+/// Id of the only memory mapping in a pprof profile. Shared libraries are treated as part of the binary.
 const MAPPING: u64 = 1;
 
 /// The signal handler that saves the stacks. Its own frames are on top of each stack.
@@ -136,7 +136,7 @@ enum Resolved {
     Handler,
     /// No known function, such as code of the kernel.
     Unknown,
-    /// The location with this id.
+    /// The stack frame resolves to the entry with this id in the pprof profile's table of locations.
     Location(u64),
 }
 
@@ -172,7 +172,7 @@ impl Tables {
         })
     }
 
-    /// The locations of a stack, innermost first.
+    /// Resolves the frames of a sampled stack to pprof location ids, innermost first.
     fn locations(&mut self, frames: &[backtrace::Frame]) -> Vec<u64> {
         let mut stack = Vec::with_capacity(frames.len());
         let mut frames = frames.iter();
@@ -181,7 +181,7 @@ impl Tables {
                 Resolved::Location(id) => stack.push(id),
                 Resolved::Unknown => {}
                 Resolved::Handler => {
-                    // Drop the frames of the handler, and the frame from which the kernel calls it.
+                    // Drop the frames of the profiler's signal handler, and the frame from which the kernel calls it.
                     stack.clear();
                     frames.next();
                 }

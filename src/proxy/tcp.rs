@@ -34,7 +34,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// Reads `host:port`, or a URL with it. An IPv6 address has brackets.
+    /// Parses an item of `--endpoints`: `host:port`, or a URL with both. An IPv6 address must be in brackets.
     pub fn parse(text: &str) -> Result<Endpoint, String> {
         let wrong = || format!("--endpoints: {text} does not have the form HOST:PORT");
         let authority = text.split_once("://").map_or(text, |(_, rest)| rest);
@@ -74,7 +74,7 @@ pub enum GatewayError {
 }
 
 impl Gateway {
-    /// Serves until a signal ends the process.
+    /// Listens, and forwards each client connection to a member, until a signal ends the process.
     pub fn run(self) -> Result<(), GatewayError> {
         self.check_endpoints()?;
         // Raise the limit of open files: each client needs two descriptors.
@@ -208,7 +208,7 @@ impl Members {
     }
 }
 
-/// Enables TCP keepalive, so that a client that only waits for events notices a failed machine.
+/// Enables TCP keepalive, so that an idle connection, such as that of a watch, ends if the machine at its other end fails.
 fn enable_keepalive(socket: &TcpStream) -> rustix::io::Result<()> {
     sockopt::set_tcp_keepidle(socket, TEST_INTERVAL)?;
     sockopt::set_tcp_keepintvl(socket, TEST_INTERVAL)?;

@@ -18,7 +18,7 @@ impl From<Bytes> for Body {
     }
 }
 
-/// A body that comes in pieces. Dropped when it has ended, or when its reader has gone.
+/// A streamed HTTP body. It is dropped when it has ended, or when its reader has gone.
 pub trait Pieces {
     /// The next piece; `None` ends the body.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>>;

@@ -25,7 +25,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// The client without its certificate's common name, which authenticates no user for a call through a gateway.
+    /// A copy without the certificate's common name, so that the certificate does not authenticate calls through a gateway.
     pub(crate) fn without_common_name(self: &Rc<Self>) -> Rc<Self> {
         match self.common_name {
             Some(_) => Rc::new(Self { common_name: None, ..**self }),

@@ -137,7 +137,7 @@ impl Calls {
         self.methods.get(method as usize).expect("invariant: every method has counters")
     }
 
-    /// Counts the start of a call. Returns its time for [`Calls::handled`].
+    /// Counts the start of a gRPC call. Returns the current time, from which [`Calls::handled`] computes the call's duration.
     pub fn started(&self, method: Method, version: ClientVersion) -> Moment {
         self.method(method).started.add(1);
         let is_known = |client: &&Client| *client.version.get_or_init(|| version) == version;

@@ -34,7 +34,8 @@ impl Encoded {
         encoded
     }
 
-    /// A message with one field, whose content is in `buffer` after [`Encoded::FIELD_HEAD_BYTES`] unused bytes.
+    /// Makes a protobuf message with one field, without copying. `buffer` has [`Encoded::FIELD_HEAD_BYTES`] spare bytes for the
+    /// headers, then the field's content.
     pub fn of_field(mut buffer: BytesMut, field: u32) -> Self {
         let content = buffer.len() - Self::FIELD_HEAD_BYTES;
         let mut head = vec![0; Self::HEAD_BYTES];
@@ -51,7 +52,7 @@ impl Encoded {
         message.encode(&mut self.0).expect("invariant: a BytesMut grows as needed");
     }
 
-    /// The buffer, to append encoded fields.
+    /// The message's buffer, to which the caller may append encoded protobuf fields.
     pub fn buffer(&mut self) -> &mut BytesMut {
         &mut self.0
     }
@@ -86,7 +87,7 @@ impl Encoded {
         Some(&self.0)
     }
 
-    /// The whole gRPC frame. [`Encoded::frame`] must have filled in its length.
+    /// The message with gRPC's frame head. Call [`Encoded::frame`] first: it writes the length into the head.
     pub fn into_bytes(self) -> Bytes {
         self.0.freeze()
     }
@@ -115,7 +116,7 @@ impl Frames {
         self.messages += 1;
     }
 
-    /// Number of messages.
+    /// Number of gRPC messages in the buffer.
     pub fn len(&self) -> usize {
         self.messages
     }
@@ -135,7 +136,7 @@ impl Frames {
         })
     }
 
-    /// Bytes of all messages, with their gRPC frame heads.
+    /// Total size of the buffered gRPC messages, with their frame heads.
     pub fn bytes(&self) -> usize {
         self.bytes.len()
     }

@@ -8,7 +8,7 @@ use super::encoded::{Encoded, Frames};
 use super::reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond};
 use super::status::Status;
 
-/// A step of a call. A layer sees it before the wrapped reply does.
+/// An event in the life of a gRPC call. An observing `Layer` sees it before the reply that the layer wraps.
 #[derive(Clone, Copy)]
 pub enum Step<'a> {
     /// The service has reported an event for the audit log and traces, with [`Respond::record`].
@@ -17,22 +17,22 @@ pub enum Step<'a> {
     Requested(&'a Bytes),
     /// A whole message of a stream is sent, with this many bytes.
     Sent(usize),
-    /// A message of this many bytes begins, which is sent in parts.
+    /// The server begins to send a response message in parts. The number is the size of the whole message, in bytes.
     Begun(usize),
-    /// The call ends with one message, which goes to this reply.
+    /// A unary call succeeds. Holds the encoded response, and the wrapped reply that will send it.
     Unary(&'a [u8], &'a dyn Reply),
-    /// The call ends with an error, or a stream with any status.
+    /// The call ends with this gRPC status. It is an error, except at the end of a stream, where it may be `OK`.
     Status(&'a Status),
 }
 
-/// Observes the steps of a call. It is dropped after the wrapped reply has taken the response.
+/// Observes a gRPC call by wrapping its reply. The layer is dropped after the wrapped reply has taken the response.
 pub trait Layer: Sized + 'static {
     /// Whether the layer observes the call's stream. Otherwise the layer is dropped when the stream begins.
     const FOLLOWS_STREAM: bool;
 
     fn observe(&mut self, step: Step<'_>);
 
-    /// The user of the call. A layer that does not know one passes on the user of `inner`.
+    /// The authenticated user of the call. By default, the one that the wrapped reply `inner` reports.
     fn proven<'a>(&'a self, inner: &'a dyn Reply) -> Option<&'a Proven> {
         inner.proven()
     }
@@ -42,7 +42,7 @@ pub trait Layer: Sized + 'static {
     }
 }
 
-/// A reply or a stream that shows each step of its call to a [`Layer`].
+/// Wraps the reply or the response stream of a gRPC call, so that a [`Layer`] observes its messages and its end.
 struct Wrapped<L, R: ?Sized> {
     layer: L,
     inner: Box<R>,

@@ -9,15 +9,15 @@ use super::status::Status;
 pub enum End<'a> {
     /// The call has ended with this response message. For a large response to a write, the bytes are only its beginning.
     Message(&'a [u8]),
-    /// The call has ended with an error, or a stream with any status.
+    /// A unary call has failed with this status, or a stream has ended with it, which may be OK.
     Status(&'a Status),
     /// The service has dropped the call.
     Dropped,
 }
 
-/// Is notified of the steps and the end of one call.
+/// Follows one gRPC call, for the audit log or for traces: is notified of its messages and events, and of its outcome.
 pub trait Observer: Sized + 'static {
-    /// Called for each step of the call but the one that ends it.
+    /// Called for each stream message and service event of the gRPC call. The final response or status goes to `ended` instead.
     fn observe(&mut self, _: Step<'_>) {}
 
     /// Called once with the call's outcome, before the client gets the response.
@@ -28,7 +28,7 @@ pub trait Observer: Sized + 'static {
     }
 }
 
-/// The layer that calls [`Observer::ended`] exactly once.
+/// Connects an observer to a call's reply, and calls [`Observer::ended`] exactly once. Holds `None` afterwards.
 struct Observed<O: Observer>(Option<O>);
 
 impl<O: Observer> Observed<O> {

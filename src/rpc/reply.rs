@@ -26,18 +26,18 @@ pub struct Proven {
     pub is_at_revision: bool,
 }
 
-/// A step of a call before its response.
+/// Progress of a gRPC call before its response, which is reported to the audit log and to traces.
 #[derive(Clone, Copy)]
 pub enum Event<'a> {
     /// The call's user has been authenticated.
     Identified(&'a Caller),
-    /// The call's write is done: how long its stages took, and when it became visible to reads.
+    /// The timing of the call's completed write: how long each stage took, and when the write became visible to reads.
     Written(&'a Stages, Instant),
     /// The call's write was applied. Its response begins with these bytes, and may still fail or break off.
     Applied(&'a [u8]),
 }
 
-/// Takes the response to one request. Default methods only combine required ones, so a wrapper cannot forget to forward one.
+/// Delivers the response to one request. Default methods only call required ones, so a wrapper need not forward them.
 pub trait Respond {
     /// Requests of the client's connection that have no response yet.
     fn under_way(&self) -> usize;
@@ -62,14 +62,14 @@ pub trait Respond {
 
 /// Sends the response of a call to its client, as one message or as a stream.
 pub trait Reply: Respond {
-    /// The number of the client's connection on this shard.
+    /// The id of the client's connection among the connections of this shard.
     fn connection(&self) -> u64;
     /// The user and the connection to which a large response is accounted.
     fn share(&self) -> Share {
         let user = self.caller().map(|caller| Arc::clone(&caller.user));
         Share { user, connection: self.connection() }
     }
-    /// Begins a stream of messages.
+    /// Starts a streaming response, and returns the handle that sends its messages.
     fn stream(self: Box<Self>) -> Box<dyn ReplyStream>;
     /// Whether the client has gone, or its deadline has passed.
     fn cancelled(&self) -> bool;
@@ -77,7 +77,7 @@ pub trait Reply: Respond {
     fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()>;
     /// Whether so many bytes are queued for the client's connection that a large response has to wait.
     fn congested(&self) -> bool;
-    /// The authenticated user for a read. Credentials without an auth revision of their own get `revision`.
+    /// The user for a read's permission check. If the credentials carry no auth revision, `revision` is filled in.
     fn reader(&self, revision: u64) -> Option<Caller> {
         let Proven { caller, is_at_revision } = self.proven()?;
         let revision = if *is_at_revision { caller.revision } else { revision };
@@ -113,7 +113,7 @@ pub trait ReplyStream {
     fn finish(self: Box<Self>, status: Status);
 }
 
-/// Takes the response to a request of the member itself.
+/// Passes the response to an internal request, which has no client connection, to a closure.
 struct Callback<F>(F);
 
 impl<F: FnOnce(Result<Encoded, Status>)> Respond for Callback<F> {
@@ -190,7 +190,7 @@ pub async fn unless_cancelled<T>(
     or(gone, work).await
 }
 
-/// Makes a request of the member itself, and waits for the response.
+/// Starts an internal request by calling `request` with a responder, and waits for the response.
 pub async fn response_to(request: impl FnOnce(Box<dyn Respond>)) -> Result<Encoded, Status> {
     let (sender, receiver) = oneshot::channel();
     // Ignore a failed send: nobody waits for the response any more.

@@ -10,7 +10,7 @@ pub enum Scope {
     Grpc,
     /// `--listen-client-http-urls`: HTTP alone.
     Http,
-    /// `--listen-metrics-urls`: metrics and health.
+    /// An address of `--listen-metrics-urls`, which serves metrics and health checks.
     Metrics,
     /// `--listen-peer-urls`: a few HTTP pages for scripts, beside the protocol between members.
     Peers,

@@ -14,7 +14,7 @@ use super::scope::Scope;
 pub trait Service: 'static {
     /// Starts a call, without blocking. The response goes to its [`reply`](Call::reply), now or later.
     fn call(self: &Rc<Self>, call: Call);
-    /// Answers a plain HTTP request with a complete body. `scope` belongs to the address where it arrived.
+    /// Answers a non-gRPC request whose body has arrived completely. `scope` says which services its listener offers.
     fn http(
         self: &Rc<Self>,
         scope: Scope,

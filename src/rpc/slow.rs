@@ -141,13 +141,13 @@ pub struct SlowCall {
 /// The stages of a write, as measured by the member that sends the response.
 #[derive(Clone, Copy, Debug)]
 pub struct Stages {
-    /// Time until the request was proposed.
+    /// Time from the arrival of the first request in the write's batch until the batch was proposed to raft.
     pub queue: Duration,
     /// Time in which this member wrote the request to its log.
     pub log_write: Duration,
     /// Time from the end of this member's log write until a majority of the members had written the request.
     pub replication: Duration,
-    /// Time until the request was applied and published.
+    /// Time from the commit of the write's raft entry until it was applied and visible to readers.
     pub apply: Duration,
 }
 
@@ -156,18 +156,18 @@ pub struct Stages {
 pub struct Details {
     /// The request without values and passwords.
     content: String,
-    /// Keys written, as etcd counts them.
+    /// etcd's log field `request count`: 1 for a put, 0 for a range or a deletion, `None` for other requests.
     request_count: Option<i64>,
     /// Number of keys in the range that was read.
     response_count: Option<i64>,
     response_bytes: Option<usize>,
     stages: Option<Stages>,
-    /// Requests that were applied together.
+    /// For a warning about a slow apply of writes: the number of requests that were applied together. Otherwise `None`.
     requests: Option<usize>,
 }
 
 impl Details {
-    /// The details of a range. `count` is the number of keys, if it is known.
+    /// The log fields for a warning about a slow `Range`. `count` is the number of keys in the range, if known.
     pub fn of_range(request: &RangeRequest, count: Option<i64>) -> Self {
         Self {
             content: content::of_range(request),
@@ -177,7 +177,7 @@ impl Details {
         }
     }
 
-    /// The details of a transaction that only reads.
+    /// The log fields for a warning about a slow read-only transaction.
     pub fn of_txn(request: &TxnRequest) -> Self {
         Self { content: content::of_txn(request), ..Self::default() }
     }
@@ -211,7 +211,7 @@ impl SlowCalls {
         Self { log, has_details: Cell::new(false), pending: RefCell::default() }
     }
 
-    /// Logs a slow call whose response was just sent, or keeps it until the service adds details. Ignores streams.
+    /// Logs a slow unary call, or keeps it until the responding service has added the request's content. Ignores streams.
     #[cold]
     pub fn record(&self, call: SlowCall) {
         if call.method.streaming() != Streaming::Unary {
@@ -227,14 +227,14 @@ impl SlowCalls {
         }
     }
 
-    /// Runs `answer`, which sends the response of a call. `details` is called if the call was slow.
+    /// Runs `answer`, which sends a call's response. If the call was slow, logs a warning with the fields from `details`.
     #[inline]
     pub fn answer(&self, answer: impl FnOnce(), details: impl Fn() -> Details) {
         self.answer_measured(None, answer, details);
     }
 
-    /// Runs `answer`, which sends the response of a call. If the call was slow, `took` replaces the duration that the connection
-    /// has measured, which includes the time in which the client read the response.
+    /// Runs `answer`, which sends a call's response, and warns if the call was slow. The warning shows `took`, if given, instead
+    /// of the connection's measurement, which includes the time in which the client read the response.
     #[inline]
     pub fn answer_measured(
         &self,

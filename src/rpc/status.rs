@@ -45,7 +45,7 @@ impl Status {
     }
 }
 
-/// The client has gone, or its deadline has passed.
+/// The error of a call whose client has gone, or whose deadline has passed.
 pub const CANCELLED: Status = fixed(Code::Cancelled, "context canceled");
 /// The error of a call whose deadline has passed.
 pub const DEADLINE_EXCEEDED: Status = fixed(Code::DeadlineExceeded, "context deadline exceeded");
@@ -180,7 +180,7 @@ impl From<Unavailable> for Status {
             Unavailable::NoSpace => {
                 fixed(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
             }
-            // The text is Urd's own: etcd exits when its disk is full.
+            // etcd has no error text for a full disk, because it exits then. So this text is Urd's own.
             Unavailable::DiskFull => fixed(
                 Code::ResourceExhausted,
                 "etcdserver: no space left on the member's disk: free some space there",

@@ -20,7 +20,7 @@ const LOCKED_BYTES_MIN: u64 = 512 << 10;
 const RINGS: usize = 3;
 const RING_ENTRIES: u32 = 128;
 
-/// The kernel's interface that executors use.
+/// The kernel interface that executors use for I/O: io_uring or epoll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Io {
     Uring,
@@ -90,11 +90,11 @@ fn switched_off() -> Option<u8> {
     value.trim().parse().ok().filter(|value| *value != 0)
 }
 
-/// The kernel interface of this process's executors.
+/// Whether this process uses io_uring or epoll, with the reason if io_uring is unavailable.
 #[derive(Debug)]
 pub struct Choice {
     pub io: Io,
-    /// Why io_uring could not be chosen. `None` if it was not tried.
+    /// Why this process cannot use io_uring. `None` if it does, or if io_uring was not tried.
     obstacle: Option<NoRing>,
 }
 
@@ -147,7 +147,7 @@ pub fn choice() -> &'static Choice {
     CHOICE.get_or_init(|| Choice::best(1))
 }
 
-/// Makes as many rings as the executors will: some kernels count them as locked memory, together for all processes of a user.
+/// Checks that io_uring works, by making as many rings as all executors need: some kernels count rings as a user's locked memory.
 fn check_rings(executors: usize) -> Result<(), NoRing> {
     let ring = TrialRing::new(RING_ENTRIES)?;
     // Probe the newest operations that glommio needs, and then enter the ring: seccomp may forbid each system call separately.

@@ -17,13 +17,13 @@ const THREADS_MAX: usize = limits::LOG_WRITES_IN_FLIGHT + 2;
 /// A directory on a real file system.
 pub type Disk = RealDisk<DiskThreads>;
 
-/// Opens a directory, and creates it if it does not exist. Its threads run on `cpus`, or on the caller's if there are none.
+/// Opens a directory, creating it if needed. Its I/O threads run on `cpus`, or on the caller's CPUs if `cpus` is empty.
 pub async fn open_disk(path: &Path, cpus: &[usize]) -> io::Result<Disk> {
     let pool = Pool::new("urd-disk", THREADS_MAX, cpus.to_vec());
     RealDisk::open(path, DiskThreads { pool, has_ring: current() == Io::Uring }).await
 }
 
-/// The threads of a [`Disk`].
+/// The thread pool that runs the blocking file operations of a [`Disk`].
 pub struct DiskThreads {
     pool: Pool,
     has_ring: bool,

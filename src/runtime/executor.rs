@@ -13,7 +13,7 @@ use tokio::task::coop::unconstrained;
 use super::choice::{Io, NoRing, choice};
 use super::timer::{EPOLL, Entered, Timers};
 
-/// Registered buffers for writes to files: glommio's default for a shard, and its minimum for executors without files.
+/// Bytes of io_uring's registered buffers for file writes: glommio's default for a shard, its minimum for other executors.
 const SHARD_BUFFER_BYTES: usize = 10 << 20;
 const OTHER_BUFFER_BYTES: usize = 64 << 10;
 
@@ -21,7 +21,7 @@ const OTHER_BUFFER_BYTES: usize = 64 << 10;
 const RING_PATIENCE: Duration = Duration::from_secs(1);
 const RING_RETRY: Duration = Duration::from_millis(20);
 
-/// The kind of the executor that runs the caller.
+/// Whether the calling thread's executor uses io_uring or epoll.
 #[inline]
 pub(super) fn current() -> Io {
     if EPOLL.with_borrow(Option::is_some) { Io::Epoll } else { Io::Uring }
@@ -93,7 +93,7 @@ impl Drop for Executor {
     }
 }
 
-/// Makes a glommio executor without pinning: glommio would read the CPUs from `/sys`, which a container may not have.
+/// Makes a glommio executor that is not pinned to a CPU: to pin it, glommio reads `/sys`, which a container may not have.
 fn on_uring(buffer_bytes: usize) -> Result<Kind, NoRing> {
     let give_up = Instant::now() + RING_PATIENCE;
     loop {

@@ -61,11 +61,11 @@ enum Next {
 
 thread_local! {
     static NEXT: Cell<Next> = const { Cell::new(Next::Main) };
-    /// Whether the thread's last main ring has `COOP_TASKRUN`.
+    /// Whether the main io_uring ring of this thread's newest glommio executor has `IORING_SETUP_COOP_TASKRUN`.
     static COOPERATIVE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether a ring with `flags` gets `COOP_TASKRUN`, and which ring is made after it.
+/// Whether to add `COOP_TASKRUN` to the io_uring ring that glommio sets up with `flags`, and which ring glommio sets up next.
 fn plan(next: Next, flags: IoringSetupFlags) -> (bool, Next) {
     if flags.contains(IoringSetupFlags::IOPOLL) {
         return (false, Next::Latency);

@@ -8,7 +8,7 @@ use std::mem::MaybeUninit;
 /// Blocks in a page of 4 KiB: `getrusage` counts reads in blocks of 512 bytes.
 const BLOCKS_PER_PAGE: u64 = 8;
 
-/// Counters since the start of a process or a thread.
+/// The major page faults and disk reads of a process or a thread since its start, from `getrusage(2)`.
 #[derive(Clone, Copy, Debug)]
 pub struct Usage {
     /// Page faults that had to wait for a disk.
@@ -36,7 +36,7 @@ impl Usage {
             (libc::getrusage(who, usage.as_mut_ptr()) == 0).then(|| usage.assume_init())
         }?;
         let major_faults = usage.ru_majflt.cast_unsigned();
-        // Each major fault counts as at least one page, since some kernels do not count the blocks that are read.
+        // Assume at least one page read for each major fault, since some kernels do not count reads in `ru_inblock`.
         let pages_read = major_faults.max(usage.ru_inblock.cast_unsigned() / BLOCKS_PER_PAGE);
         Some(Self { major_faults, pages_read })
     }

@@ -31,7 +31,7 @@ impl Raised {
         Self { no_space: is_raised(AlarmType::Nospace), corrupt: is_raised(AlarmType::Corrupt) }
     }
 
-    /// The error if an alarm forbids a request.
+    /// The error for `command` if a raised `NOSPACE` or `CORRUPT` alarm forbids it.
     pub(super) fn refusal(self, command: &Command) -> Option<Rejected> {
         let changes = matches!(
             command,

@@ -21,11 +21,11 @@ pub(super) struct Application {
     pub(super) looked_up: usize,
 }
 
-/// An entry that is applied in part.
+/// A long raft entry that is partly applied, with the state needed to resume it.
 #[derive(Debug)]
 pub(super) struct Paused {
     pub(super) index: Index,
-    /// The outcomes of the requests that are finished.
+    /// The outcomes of the paused entry's requests that are already applied.
     pub(super) outcomes: Vec<Outcome>,
     pub(super) progress: Progress,
 }

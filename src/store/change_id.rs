@@ -2,7 +2,7 @@
 
 use urd_base::ids::Revision;
 
-/// One change of one key: number `sub` in revision `main`.
+/// Identifies one put or deletion of a key by its main revision and sub revision, as in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ChangeId {
     pub(super) main: Revision,

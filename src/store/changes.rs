@@ -75,7 +75,7 @@ impl Measure {
         Self { view, block_bytes, next: Default::default(), blocks: Vec::new() }
     }
 
-    /// Processes about `records` records. Returns the blocks once all are found.
+    /// Measures about `records` more changes for an export to etcd's format. Returns the export's blocks after the last change.
     pub fn step(&mut self, mut records: usize) -> Option<Vec<Block>> {
         for change in self.view.snapshot().changes(self.next) {
             if records == 0 {

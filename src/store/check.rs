@@ -28,7 +28,7 @@ use super::{mirror, v2};
 /// The most faults that a check reports.
 const FAULTS_MAX: usize = 20;
 
-/// The faults of a view; none if it is sound.
+/// Checks the store's data in `view` for damage and inconsistencies. Returns the faults found, if any.
 pub fn check(view: &View) -> Vec<Fault> {
     let mut check = Check { view, faults: Vec::new(), leased: 0 };
     if let Err(damage) = view.snapshot().check() {
@@ -145,7 +145,7 @@ impl Check<'_> {
     /// Compares each version with the next newer one of its key.
     fn versions(&mut self) {
         let reader = self.view.snapshot();
-        // The previously visited version: its key, and its create revision and version unless it is a deletion.
+        // The previously visited entry: `(key, Some((create_revision, version)))`, or `(key, None)` for a deletion.
         let mut newer = None;
         for entry in reader.versions(&[]) {
             let name = || format!("{} at revision {}", entry.key.escape_ascii(), entry.id.revision);
@@ -185,7 +185,7 @@ impl Check<'_> {
         }
     }
 
-    /// Compares create revision and version of two consecutive versions; `None` is a tombstone.
+    /// Reports a fault unless a key's `(create_revision, version)` in `newer` may follow `older`, where `None` is a tombstone.
     fn sequence(
         &mut self,
         name: impl Fn() -> String,

@@ -54,7 +54,7 @@ use super::{compressed, mirror};
 pub const FORMAT_VERSION: u8 = 1;
 
 const HEADER: [u8; 1] = [FORMAT_VERSION];
-/// Bytes before each message: kind and length.
+/// Size of the header before each request in a raft entry: its kind (1) and its length (4).
 const REQUEST_HEAD_BYTES: usize = 1 + 4;
 
 /// The type of a request, as the byte before its length in a raft entry.
@@ -139,13 +139,13 @@ impl ClusterVersion {
     }
 }
 
-/// Enables or cancels a downgrade.
+/// A request to enable or cancel a downgrade of the cluster, as by etcd's `Maintenance.Downgrade`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Downgrade {
     /// The version of etcd to downgrade to, such as `3.6.0`. Empty: cancels the downgrade.
     #[prost(string, tag = "1")]
     pub target: String,
-    /// The cluster version to report in the response. The proposer sets it, so that members of all releases report the same.
+    /// The cluster version for the `DowngradeResponse`. The proposer sets it, so that members of all releases report the same.
     #[prost(string, tag = "2")]
     pub version: String,
 }
@@ -203,7 +203,7 @@ pub struct LeaseCheckpoints {
     pub checkpoints: Vec<LeaseCheckpoint>,
 }
 
-/// Leases that the leader found expired. Missing ones are ignored.
+/// A request to revoke the leases that the leader found expired. Leases that no longer exist are ignored.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseExpiry {
     /// The last entry that the leader had applied when it found the leases expired. A lease that was granted later stays.
@@ -247,7 +247,7 @@ impl Command {
         matches!(self, Self::MemberAdd(_) | Self::MemberRemove(_) | Self::MemberPromote(_))
     }
 
-    /// This request with compressed values. `None` if that saves too little.
+    /// A copy of this put or transaction with compressed values. `None` for other requests, or if compression saves too little.
     pub fn compressed(&self) -> Option<Self> {
         match self {
             Self::Put(request) => compressed::put(request).map(Self::CompressedPut),
@@ -265,7 +265,7 @@ impl Command {
         }
     }
 
-    /// Whether `is_value_valid` holds for all values that may be compressed.
+    /// Whether `is_value_valid` accepts every value of a compressed put or transaction, or of a migration step. True for others.
     fn all_values(&self, is_value_valid: impl Fn(Value<'_>) -> bool) -> bool {
         let is_valid = |marked: &[u8]| compressed::value(marked).is_some_and(&is_value_valid);
         match self {
@@ -279,7 +279,7 @@ impl Command {
     /// Splits this request into requests that each make one revision at most.
     pub fn revisions(&self) -> Vec<Cow<'_, Self>> {
         match self {
-            // Split an expiry by lease: each lease's keys are deleted in a revision of their own.
+            // Make one request for each expired lease, since each lease's keys are deleted in a separate revision.
             Self::LeaseExpiry(LeaseExpiry { as_of, leases }) => leases
                 .iter()
                 .map(|&lease| LeaseExpiry { as_of: *as_of, leases: vec![lease] })
@@ -327,10 +327,10 @@ impl Command {
     }
 }
 
-/// An entry under construction.
+/// Encodes a batch of requests as the data of one raft entry.
 #[derive(Clone, Debug)]
 pub struct BatchBuilder {
-    /// The encoded entry so far: the format version, then the requests.
+    /// The raft entry's data so far: the format version, then the encoded requests.
     bytes: BytesMut,
     len: usize,
 }
@@ -349,7 +349,7 @@ impl BatchBuilder {
         Self { bytes: buffer, len: 0 }
     }
 
-    /// Copies an encoded entry with `len` requests into a builder.
+    /// Starts a batch with a copy of the data of a raft entry, which has `len` requests.
     pub fn of_entry(entry: &Bytes, len: usize) -> Self {
         Self { bytes: BytesMut::from(&entry[..]), len }
     }
@@ -363,7 +363,7 @@ impl BatchBuilder {
         self.len += 1;
     }
 
-    /// Encodes and appends a request.
+    /// Encodes a request, and appends it to the raft entry that is being built.
     pub fn append_command(&mut self, command: &Command) {
         match command {
             Command::Put(message) => self.append_message(Kind::Put, message),
@@ -397,8 +397,8 @@ impl BatchBuilder {
         }
     }
 
-    /// Names the caller of the next request. Once authentication is enabled, that request is checked with the caller's
-    /// permissions. Without a caller it counts as a member's own.
+    /// Appends a record with the user who sent the next request. If authentication is enabled, that request is checked against
+    /// the user's permissions. A request without such a record counts as one that a member made itself.
     pub fn append_caller(&mut self, caller: &Caller) {
         let Caller { user, revision } = caller;
         let record = CallerRecord { user: user.to_string(), revision: *revision };
@@ -437,7 +437,7 @@ impl BatchBuilder {
         self.len += other.len;
     }
 
-    /// Number of requests.
+    /// Number of requests in the batch.
     pub fn len(&self) -> usize {
         self.len
     }
@@ -446,7 +446,7 @@ impl BatchBuilder {
         self.len == 0
     }
 
-    /// Size of the entry so far.
+    /// Encoded size of the raft entry that is being built.
     pub fn byte_len(&self) -> usize {
         self.bytes.len()
     }
@@ -456,7 +456,7 @@ impl BatchBuilder {
     }
 }
 
-/// A decoded entry.
+/// The decoded requests of one raft entry, with the users who sent them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Batch {
     commands: Vec<Command>,
@@ -471,7 +471,7 @@ enum Record {
     Origin(FromEtcd),
 }
 
-/// Why an entry cannot be read. `at` is the offset of the request within the entry.
+/// Why a raft entry cannot be decoded. In the variants, `at` is the byte offset of the bad request in the entry.
 #[derive(Clone, Debug, PartialEq, Error)]
 pub enum DecodeError {
     #[error("entry has format {found}, this binary reads format {FORMAT_VERSION}: {NEWER}")]
@@ -517,7 +517,7 @@ impl DecodeError {
 }
 
 impl Batch {
-    /// Decodes an entry. The requests' keys and values share its memory.
+    /// Decodes the requests of a raft entry. Their keys and values point into `entry`, without a copy.
     pub fn decode(entry: Bytes) -> Result<Self, DecodeError> {
         let mut batch = Self::default();
         batch.origin = Self::for_each_request(entry, |command, caller| {
@@ -539,7 +539,7 @@ impl Batch {
         if is_readable { Ok((requests, changes)) } else { Err(DecodeError::Value) }
     }
 
-    /// Decodes an entry, and calls `each` with each request and its caller. Returns the entry's origin, if it has one.
+    /// Decodes a raft entry, and calls `each` with each request and its user. Returns `Some` for an entry from etcd's log.
     fn for_each_request(
         mut entry: Bytes,
         mut each: impl FnMut(Command, Option<Caller>),

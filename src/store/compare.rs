@@ -21,7 +21,7 @@ use super::work::{self, spend};
 /// Progress in the compares of one transaction and those nested in it.
 #[derive(Debug, Default)]
 pub(super) struct Compares {
-    /// Number of compares in the current list that have held so far.
+    /// Number of the current transaction's compares that were true so far. A paused evaluation resumes after them.
     held: usize,
     /// The keys that a paused compare has yet to visit. `None` if no compare is paused.
     rest: Option<Bounds>,

@@ -45,7 +45,8 @@ pub fn txn(request: &TxnRequest) -> Option<TxnRequest> {
     saves.then_some(request)
 }
 
-/// Compresses a value, and prefixes the byte that marks it as zstd. `None` if that saves too little, or it exceeds `budget`.
+/// Compresses a value, and prefixes the byte that marks it as zstd. `None` if that saves too little, or if the value is longer
+/// than `budget`, the bytes that the request may still compress.
 fn compressed(value: &[u8], budget: &mut usize) -> Option<Bytes> {
     if value.len() > *budget {
         return None;

@@ -28,8 +28,8 @@ thread_local! {
     static DECOMPRESSOR: RefCell<Option<Decompressor<'static>>> = const { RefCell::new(None) };
 }
 
-/// Appends the compressed value to `out`. Returns false, and appends nothing, if it would take more than `bytes_max`, or
-/// if the value is too long for [`value_len`]. Only data from etcd have such values.
+/// Appends `value` to `out`, compressed with zstd. Returns false, and appends nothing, if the result would exceed `bytes_max`, or
+/// if `value` exceeds `REQUEST_BYTES_MAX`, which only values imported from etcd can.
 pub(super) fn compress(value: &[u8], bytes_max: usize, out: &mut Vec<u8>) -> bool {
     if value.len() > limits::REQUEST_BYTES_MAX {
         return false;
@@ -56,18 +56,18 @@ fn new_compressor() -> io::Result<Compressor<'static>> {
     Ok(compressor)
 }
 
-/// The length of the value in a frame. `None` if the bytes do not begin with a frame, or if the value is too long.
+/// The uncompressed length that a zstd frame declares. `None` if the header is invalid or the length exceeds `REQUEST_BYTES_MAX`.
 pub(super) fn value_len(frame: &[u8]) -> Option<usize> {
     let bytes = usize::try_from(get_frame_content_size(frame).ok()??).ok()?;
     (bytes <= limits::REQUEST_BYTES_MAX).then_some(bytes)
 }
 
-/// Whether the bytes are one frame with a value of valid length. This reads its structure only.
+/// Whether `bytes` is exactly one zstd frame with a valid uncompressed length. Does not decompress it.
 pub(super) fn is_frame(bytes: &[u8]) -> bool {
     value_len(bytes).is_some() && find_frame_compressed_size(bytes) == Ok(bytes.len())
 }
 
-/// Writes the value in a frame to `out`, which must have its length.
+/// Decompresses a zstd frame into `out`, which must be exactly as long as the uncompressed value.
 ///
 /// # Errors
 /// The frame is damaged.

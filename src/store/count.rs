@@ -16,10 +16,10 @@ use super::walk::Bounds;
 const RECENT_MAX: usize = 512;
 /// The count of a range is not cached if its bounds have more bytes than this.
 const BOUNDS_BYTES_MAX: usize = 8 * 1024;
-/// Cost of reading one index cell while keys are counted, in bytes of a scan step's budget.
+/// The work of reading one index entry while keys are counted, in units of about one copied byte.
 const CELL_COST_BYTES: usize = 8;
 
-/// The number of keys that a range had after a change.
+/// A cached result: the number of keys that the range `bounds` had just after the change `until`.
 #[derive(Debug)]
 struct RangeCount {
     bounds: Bounds,
@@ -27,8 +27,8 @@ struct RangeCount {
     keys: u64,
 }
 
-/// A cache of the latest counts at older revisions, the oldest first. All views of a store share it, since the pages of a list
-/// may arrive at any shard. It saves work, and changes no result.
+/// A cache of the key counts of ranges at older revisions, in the order of insertion. All views of a store share it, since the
+/// pages of a paginated list may be requested at any shard. It saves work, and changes no result.
 #[derive(Debug, Default)]
 pub(super) struct RecentCounts(Mutex<VecDeque<Arc<RangeCount>>>);
 
@@ -37,7 +37,7 @@ impl RecentCounts {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The cached count at `until` with the fewest keys whose range contains `bounds` and has the same end.
+    /// Finds the smallest cached key count as of `until` whose range contains `bounds` and has the same end.
     fn find(&self, bounds: &Bounds, until: ChangeId) -> Option<Arc<RangeCount>> {
         let contains = |counted: &&Arc<RangeCount>| {
             let Bounds { from, to, .. } = &counted.bounds;
@@ -46,7 +46,7 @@ impl RecentCounts {
         self.lock().iter().filter(contains).min_by_key(|counted| counted.keys).cloned()
     }
 
-    /// Caches a count in place of the one that it was derived from, so that the pages of one list do not evict other lists.
+    /// Caches a range's key count in place of `replaced`, the previous page's, so that one paginated list cannot evict others.
     fn remember(&self, counted: RangeCount, replaced: Option<&Arc<RangeCount>>) {
         let mut recent = self.lock();
         recent.retain(|other| !replaced.is_some_and(|replaced| Arc::ptr_eq(replaced, other)));
@@ -57,11 +57,11 @@ impl RecentCounts {
     }
 }
 
-/// Counts the keys of one scan.
+/// Computes the `count` of a range response: all keys in the range, including those beyond the request's limit.
 #[derive(Clone, Debug)]
 pub(super) struct Counter {
     keys: u64,
-    /// Whether the scan counts the keys as it walks, and therefore continues to the end.
+    /// Whether the keys are counted by visiting each one, so that the range scan cannot stop at the request's limit.
     is_walked: bool,
     old: Option<Box<OldCount>>,
 }
@@ -86,7 +86,7 @@ impl Counter {
         Self { keys: 0, is_walked: true, old: None }
     }
 
-    /// A counter for a range as it was after the change `until`.
+    /// Prepares to count the keys that the range `bounds` had at an older revision, just after the change `until`.
     pub(super) fn old(recent: &Arc<RecentCounts>, bounds: &Bounds, until: ChangeId) -> Self {
         let (larger, recent) = (recent.find(bounds, until), Arc::clone(recent));
         let old =
@@ -94,12 +94,12 @@ impl Counter {
         Self { old: Some(Box::new(old)), ..Self::known(0) }
     }
 
-    /// Whether the scan has to walk to the end of its range.
+    /// Whether the range scan must visit all keys to count them, even those beyond the request's limit.
     pub(super) fn is_walked(&self) -> bool {
         self.is_walked
     }
 
-    /// Counts a live key that the scan has visited, if this counter counts by walking.
+    /// Adds one to the count for a key that the range scan has visited. Does nothing if the count is computed without the scan.
     pub(super) fn add_walked(&mut self) {
         self.keys += u64::from(self.is_walked);
     }

@@ -27,7 +27,7 @@ use super::work::{self, spend};
 /// Estimated memory of one transaction operation while its response is built: request, response and scan.
 pub(super) const OPERATION_BYTES: usize = 1024;
 
-/// The response to a put, a deletion or a transaction, without key-values.
+/// The response to an applied put, deletion or transaction, without its key-values. Only the responding member reads those.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Draft {
     pub(super) response: Operation,
@@ -43,7 +43,7 @@ pub(super) struct DeferredRead {
     /// The operation that the read belongs to, counting ranges, puts and deletions from 0, nested ones included.
     pub(super) operation: usize,
     request: RangeRequest,
-    /// The last change that the read sees.
+    /// The postponed read sees the store as it was right after this change.
     until: ChangeId,
 }
 
@@ -65,8 +65,8 @@ pub(super) struct Drafting {
 }
 
 impl Drafting {
-    /// Schedules a range that has passed its checks to be read later, and returns its response without key-values. `newest` is
-    /// the last change before the range.
+    /// Postpones the read of a validated range request, and returns its response without key-values. `newest` is the store's last
+    /// change before this operation.
     pub(super) fn range(
         &mut self,
         request: &RangeRequest,
@@ -83,7 +83,7 @@ impl Drafting {
         })
     }
 
-    /// Applies a put that was checked, and records the read for `prev_kv`.
+    /// Applies a validated put. If it asks for `prev_kv`, records that the previous key-value must be read later.
     pub(super) fn put(
         &mut self,
         writer: &mut Writer<'_>,
@@ -97,7 +97,7 @@ impl Drafting {
         PutResponse { header: header(writer.revision()), prev_kv: None }
     }
 
-    /// Deletes keys of a range until `work` is spent. At the end, schedules the read for `prev_kv`.
+    /// Deletes the keys of a range, and postpones the read for `prev_kv`. `Pending` if the budget `work` runs out first.
     pub(super) fn delete(
         &mut self,
         writer: &mut Writer<'_>,
@@ -126,7 +126,7 @@ impl Drafting {
         self.operations += 1;
     }
 
-    /// Whether no read is recorded, and no deletion is under way.
+    /// Whether the request being applied has neither postponed reads of key-values nor a partly applied range deletion.
     pub(super) fn is_empty(&self) -> bool {
         self.reads.is_empty() && self.before_deletion.is_none()
     }
@@ -153,7 +153,7 @@ impl Draft {
         Revision(header.map_or(0, |header| header.revision))
     }
 
-    /// The encoded fields of the response, except for key-values and the responses of operations.
+    /// Encodes the response as protobuf, without its key-values and without a transaction's nested responses.
     pub fn head(&self) -> Vec<u8> {
         match &self.response {
             Operation::ResponseRange(response) => response.encode_to_vec(),

@@ -20,7 +20,7 @@ const VERSION_TAG: u8 = 4 << 3;
 const VALUE_TAG: u8 = 5 << 3 | 2;
 const LEASE_TAG: u8 = 6 << 3;
 
-/// A [large](super::large) response copies values longer than this in several parts.
+/// Values longer than this are copied piece by piece into a [response that is encoded in parts](super::large).
 const LONG_VALUE_BYTES: usize = 16 * 1024;
 
 /// A response header with the store's revision. The api fills the other fields.
@@ -34,7 +34,7 @@ pub(super) enum Shape {
     Whole,
     /// A key-value without value and lease. etcd serves `keys_only` from its index, which has neither.
     Index,
-    /// With the lease, but without the value: `keys_only` sorted by value, for which etcd reads the records.
+    /// A key-value with its lease but no value, as etcd returns it for a `keys_only` range that is sorted by value.
     WithoutValue,
 }
 
@@ -98,8 +98,8 @@ impl<'a> KeyValueFields<'a> {
         field_bytes(self.encoded_len())
     }
 
-    /// Writes tag and length of the message as a field of a `RangeResponse`. Reserves space for the message, unless its value is
-    /// [long](LONG_VALUE_BYTES).
+    /// Writes the tag and length that precede this `KeyValue` in `RangeResponse.kvs`. Also reserves space for the `KeyValue`,
+    /// unless its value is [long](LONG_VALUE_BYTES).
     pub(super) fn encode_length(&self, out: &mut BytesMut) {
         let bytes = self.encoded_len();
         if !self.is_long() {
@@ -115,7 +115,7 @@ impl<'a> KeyValueFields<'a> {
         self.encode_head(out);
     }
 
-    /// Writes the fields before the value.
+    /// Encodes the `KeyValue` up to its value's bytes: key, revisions, version, and the value's tag and length.
     fn encode_head(&self, out: &mut impl BufMut) {
         encode_key(self.live.key, out);
         let [numbers @ .., _] = self.numbers();
@@ -137,7 +137,7 @@ impl<'a> KeyValueFields<'a> {
         self.value_bytes > LONG_VALUE_BYTES
     }
 
-    /// Writes the fields after the value.
+    /// Encodes the lease, the only field of a `KeyValue` that follows the value.
     pub(super) fn encode_tail(&self, out: &mut impl BufMut) {
         encode_number(LEASE_TAG, self.lease, out);
     }

@@ -3,7 +3,7 @@
 use urd_base::version::NEWER;
 use urd_engine::Damage;
 
-/// An inconsistency in the data.
+/// The error for a store whose data are damaged, inconsistent, or written by a newer release.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct Fault {
@@ -21,7 +21,7 @@ impl Fault {
         Self { text: format!("{text}: {NEWER}"), is_newer: true }
     }
 
-    /// Whether the data were written by a newer release, rather than damaged.
+    /// Whether the store is unreadable because a newer release wrote it, rather than because of damage.
     pub fn is_newer(&self) -> bool {
         self.is_newer
     }

@@ -35,7 +35,7 @@ const CHANGE_COST_BYTES: usize = 64;
 /// Bytes that are hashed at once: CRC-32C is several times as fast on long pieces.
 const PIECE_BYTES: usize = 32 << 10;
 
-/// The result of a [`HashScan`].
+/// The CRC-32C of the keys' history as etcd's `HashKV` returns it, with the revisions that it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
     pub hash: u32,
@@ -53,13 +53,13 @@ pub struct HashScan {
     revision: Revision,
     /// The compacted revision. Up to it, superseded changes and tombstones are not hashed, whether removed yet or not.
     compacted: Revision,
-    /// The changes up to `compacted` that the hash skips as superseded. `None` until `find_kept` has finished.
+    /// Superseded key versions up to the compacted revision, which HashKV skips. `None` until `find_kept` has finished.
     replaced: Option<Replaced>,
-    /// Searches for any key that is live at `revision`. Without one, etcd hashes all changes that the compaction keeps.
+    /// A resumable search for any live key at `revision`. Without one, etcd's HashKV covers all changes that compaction keeps.
     search: Walk,
     hash: u32,
     next: ChangeId,
-    /// Bytes that are not in `hash` yet.
+    /// Encoded changes that are not hashed yet. They are gathered because CRC-32C is faster on long inputs.
     buffer: BytesMut,
 }
 
@@ -74,7 +74,7 @@ impl View {
 }
 
 impl HashScan {
-    /// Hashes up to `revision`; 0 means the newest.
+    /// Begins a HashKV of `view` up to `revision`; 0 means the newest. Fails for a compacted or future revision.
     pub fn new(view: View, revision: i64) -> Result<Self, Rejected> {
         let (newest, compacted) = (view.revision(), view.compacted());
         let revision = match Revision(revision) {
@@ -86,8 +86,8 @@ impl HashScan {
         Ok(Self::up_to(view, revision, compacted))
     }
 
-    /// Hashes up to the last compacted revision, with the data as before that compaction. `None` if superseded changes may
-    /// have been removed since, or if nothing was compacted since the start.
+    /// Begins a HashKV up to the last compacted revision, over the data as they were before that compaction. `None` if superseded
+    /// changes may have been removed since, or if nothing was compacted since the member started.
     pub fn before_compaction(view: View) -> Option<Self> {
         let before = view.compacted_before()?;
         if view.started_compaction() > before.max(Revision(0)) {
@@ -110,7 +110,7 @@ impl HashScan {
         }
     }
 
-    /// Processes about `budget_bytes`. Returns the hash at the end.
+    /// Continues the HashKV over about `budget_bytes` of the store. Returns `None` until the hash is complete.
     pub fn step(&mut self, mut budget_bytes: usize) -> Option<HashKv> {
         let view = self.view.clone();
         if self.replaced.is_none() {
@@ -125,11 +125,12 @@ impl HashScan {
         })
     }
 
-    /// The revision at which a compacted change must be its key's newest to be hashed. `None` if `budget` ran out first.
+    /// HashKV covers a change up to the compacted revision only if it is its key's newest at the revision returned here: the
+    /// requested one, or the compacted one if no key is live then. `None` if `budget` ran out first.
     fn find_kept(&mut self, view: &View, budget: &mut usize) -> Option<Revision> {
         let compacted = self.compacted;
         if compacted < Revision(0) || self.revision < Revision(0) {
-            // Skip the search for a live key: with either revision negative, the hash covers no compacted change.
+            // No compaction yet, or a negative revision was requested: no compacted change is hashed, so no search is needed.
             return Some(compacted);
         }
         let mut kept = compacted;
@@ -203,7 +204,7 @@ impl TreeHash {
         Self { view, hash: crc32c(&[]), next: Some(Vec::new()), next_change: Default::default() }
     }
 
-    /// Processes about `budget_bytes`. Returns the hash at the end.
+    /// Hashes about `budget_bytes` more of the store's tables and history. Returns `None` until the hash is complete.
     pub fn step(&mut self, mut budget_bytes: usize) -> Option<u32> {
         let Self { view, hash, next, next_change } = self;
         // Adds `parts` to the hash. Returns false, and adds nothing, once the budget is spent.

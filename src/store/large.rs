@@ -33,18 +33,18 @@ const PREV_KVS_TAG: u8 = 3 << 3 | 2;
 #[derive(Debug)]
 pub struct LargeRead {
     view: View,
-    /// The response without key-values.
+    /// The large response without its key-values, which are read from the store while it is sent.
     response: Operation,
-    /// The first key-values of a range that was read in part.
+    /// The key-values of a range request that were already encoded when its response turned out to be large.
     begun: Bytes,
-    /// Reads that have not begun, in order.
+    /// The response's reads of ranges and `prev_kv`s whose encoded size is still to be measured, in order.
     waiting: std::vec::IntoIter<DeferredRead>,
-    /// The read whose size is being computed: its operation's number, its scan, and the size so far.
+    /// The read of key-values that is being measured: its operation's position in the response, its scan, and its size so far.
     current: Option<(usize, Box<Scan>, Measure)>,
     measured: VecDeque<Measured>,
-    /// Encoded size of the key-values of all reads that are completely measured.
+    /// Encoded size of the large response's key-values, counting only the ranges and `prev_kv`s that are completely measured.
     bytes: u64,
-    /// Estimated memory of the response, without the scan that is being measured.
+    /// Estimated memory that the unsent response holds, except for the range scan in progress.
     held_bytes: usize,
 }
 
@@ -57,7 +57,7 @@ struct Measured {
 }
 
 impl LargeRead {
-    /// Continues a range that was read in part; `begun` has its key-values so far.
+    /// Takes over a range request whose response turned out to be large. `begun` has the key-values that are already encoded.
     pub fn range(scan: RangeScan, begun: Bytes) -> Self {
         let (view, scan) = scan.into_parts();
         let response = Operation::ResponseRange(RangeResponse::default());
@@ -103,13 +103,13 @@ impl LargeRead {
         self.waiting.len() == 0
     }
 
-    /// Size of the key-values found so far. The response will be longer.
+    /// Encoded size of the key-values measured so far: a lower bound of the large response's length.
     pub fn bytes(&self) -> u64 {
         let current = self.current.as_ref().map_or(0, |(.., measure)| measure.bytes.0);
         self.begun.len() as u64 + self.bytes + current
     }
 
-    /// Estimated memory that the response needs now. It grows while a range is sorted, but not once the length is known.
+    /// Estimated memory that the unsent response holds. It grows while a range is sorted, but not after the response is measured.
     pub fn held_bytes(&self) -> usize {
         self.held_bytes + self.current.as_ref().map_or(0, |(_, scan, _)| scan.held_bytes())
     }
@@ -137,12 +137,13 @@ impl LargeRead {
 struct Layout {
     message: Message,
     measured: VecDeque<Measured>,
-    /// Position of the next range, put or deletion in the response, counted from 0.
+    /// Number of the response's ranges, puts and deletions that are laid out so far. It identifies the next one's key-values.
     operation: usize,
 }
 
 impl Layout {
-    /// Adds a response. The key-values of a range come before its other fields, those of a put or a deletion after them.
+    /// Appends an operation's response to the outgoing message. The key-values of a range come before its other fields, those of
+    /// a put or a deletion after them.
     fn add(&mut self, response: Operation) {
         match response {
             Operation::ResponseRange(response) => {
@@ -167,7 +168,7 @@ impl Layout {
         }
     }
 
-    /// Adds the key-values of the next operation, if it has a read.
+    /// Appends to the outgoing message the scan for the next operation's key-values. `None` if that operation reads none.
     fn add_key_values(&mut self, tag: u8) -> Option<ScanEnd> {
         let operation = self.operation;
         self.operation += 1;
@@ -205,21 +206,21 @@ impl Layout {
     }
 }
 
-/// A message that is encoded in parts.
+/// A large gRPC response of known length. It is encoded from a view part by part, whenever the connection has space.
 #[derive(Debug)]
 pub struct Message {
     view: View,
     pieces: VecDeque<Piece>,
-    /// Bytes not encoded yet.
+    /// Bytes of the large response that are not encoded yet.
     left: u64,
-    /// The long value that the previous part ended in, which the next part continues.
+    /// A long value that did not fit into the previous part of the response. The next part continues it.
     long: Option<LongValue>,
 }
 
 #[derive(Debug)]
 enum Piece {
     Bytes(Bytes),
-    /// A scan that yields key-values, with their protobuf tag and the number of bytes that it has yet to encode.
+    /// Key-values of the response that `scan` has yet to read: `left` encoded bytes, in fields with the protobuf `tag`.
     Range {
         scan: Box<Scan>,
         tag: u8,
@@ -232,7 +233,7 @@ struct LongValue {
     id: ChangeId,
     /// Number of the value's bytes that were already written to the response.
     made: usize,
-    /// The decompressed value, cached between parts. `None` if it is stored plain, or too long to keep in memory.
+    /// A long value, decompressed once for all parts of the response. `None` if it is stored plain, or too long to keep.
     decompressed: Option<Bytes>,
 }
 
@@ -246,13 +247,13 @@ impl Message {
         self.pieces.push_back(Piece::Bytes(bytes));
     }
 
-    /// Bytes not encoded yet: at first the length of the message, at the end 0.
+    /// Bytes of the large response that are not encoded yet: at first its whole length, at the end 0.
     pub fn left(&self) -> u64 {
         self.left
     }
 
-    /// Encodes the next part: `space` bytes, or more by up to one short key-value. It may be shorter, or empty, if many
-    /// records were skipped.
+    /// Encodes the next `space` bytes of the large response, or more by up to one short key-value. Returns fewer bytes, or none,
+    /// if the range scan has spent its budget on records that it skips.
     pub fn part(&mut self, space: usize) -> Bytes {
         let mut out = BytesMut::with_capacity(space);
         let (view, mut work) = (&self.view, PART_WORK_BYTES);
@@ -291,7 +292,7 @@ impl Message {
     }
 }
 
-/// Accepts key-values until there is no more space, and leaves long values to be copied later.
+/// Encodes scanned key-values into one part of a large response until it is full. A long value that does not fit is deferred.
 struct Part<'a> {
     out: &'a mut BytesMut,
     space: usize,
@@ -315,7 +316,7 @@ impl Sink for Part<'_> {
 }
 
 impl LongValue {
-    /// Copies up to `space` bytes. True when the key-value is complete.
+    /// Appends up to `space` more bytes of a long value to `out`. Returns true once its key-value is completely encoded.
     fn copy(&mut self, view: &View, space: usize, out: &mut BytesMut) -> bool {
         let live = Live::known(view.snapshot(), self.id);
         let fields = KeyValueFields::of(&live, Shape::Whole);

@@ -60,7 +60,7 @@ impl Lease {
     }
 }
 
-/// A change of a lease by an entry.
+/// A change that an applied raft entry has made to the leases. The leader's lessor reads these to schedule expiries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseChange {
     Granted {

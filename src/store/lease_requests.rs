@@ -71,7 +71,7 @@ impl Leases<'_, '_> {
         }
     }
 
-    /// The lease with this id, if it is the one that existed as of entry `as_of`.
+    /// Finds the lease `id`, unless it was granted after raft index `as_of`: then it is a new lease that reuses the id.
     fn find_as_of(&self, id: LeaseId, as_of: Index) -> Option<Lease> {
         find(self.writer.engine(), id).filter(|lease| lease.granted <= as_of)
     }

@@ -25,7 +25,7 @@ use super::{auth, keys, v2};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Change<'a> {
-    /// The main revision and the sub-revision.
+    /// The imported change's main revision and sub-revision, as in etcd's MVCC keys.
     pub revision: (i64, i64),
     pub key: &'a [u8],
     /// The version that the change wrote. `None`: the key was deleted.
@@ -35,7 +35,7 @@ pub struct Change<'a> {
 /// The raft index, term and revisions at which a store built from imported data begins.
 #[derive(Clone, Copy, Debug)]
 pub struct Position {
-    /// The store's log continues after this entry.
+    /// The raft index that the new store counts as applied. The log continues after it.
     pub index: Index,
     pub term: Term,
     pub revision: Revision,
@@ -164,8 +164,8 @@ impl Contents {
         Store::open(engine).map_err(Refused::Store)
     }
 
-    /// Checks the order of the changes. Returns the live keys that name a lease which is gone, with their newest changes. As
-    /// in etcd, such a key has no lease.
+    /// Checks that the imported changes are valid and ascend by revision. Returns each live key whose lease does not exist, with
+    /// its newest change. As in etcd, such a key is kept without a lease.
     fn check<'a, E>(
         &self,
         changes: impl Iterator<Item = Result<Change<'a>, E>>,

@@ -117,7 +117,7 @@ impl Members {
         others.flat_map(|member| &member.peer_ur_ls).any(|url| peer_urls.contains(url))
     }
 
-    /// Inconsistencies of the members, for `Store::check`.
+    /// Reports removed members that are still listed, and peer URLs that two members share, for `Store::check`.
     pub(super) fn faults(&self, reader: &Reader) -> Vec<String> {
         let mut faults = Vec::new();
         let mut urls = BTreeSet::new();

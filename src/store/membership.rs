@@ -21,7 +21,7 @@ use super::view::View;
 
 struct Change<'a> {
     engine: &'a mut Engine,
-    /// The members before the change.
+    /// The cluster's members before this membership change is applied.
     members: &'a Members,
 }
 

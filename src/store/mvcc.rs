@@ -220,7 +220,7 @@ pub(super) fn append(
     engine.put(place, at.into(), key, head, record.value.stored_bytes());
 }
 
-/// Checks a put against the state that it is applied to.
+/// Checks that a put's lease exists, and that its key exists if the put has `ignore_value` or `ignore_lease`.
 pub(super) fn check_put(reader: &Reader, request: &PutRequest) -> Result<(), Rejected> {
     let id = LeaseId(request.lease);
     if id != Lease::NONE && lease::find(reader, id).is_none() {
@@ -241,7 +241,7 @@ struct Victims {
 }
 
 impl Victims {
-    /// Adds a key, and returns the work of deleting it.
+    /// Adds a key to those to delete. Returns the cost of its deletion, in the units of the `work` module.
     fn push(&mut self, live: &Live<'_>) -> usize {
         self.bytes.extend_from_slice(live.key);
         self.ends.push(self.bytes.len());

@@ -23,7 +23,7 @@ pub enum Response {
     Put(PutResponse),
     DeleteRange(DeleteRangeResponse),
     Txn(TxnResponse),
-    /// The response to a put, a deletion or a transaction, if it lacks key-values.
+    /// The response to a put, a deletion or a transaction whose key-values (ranges, `prev_kv`) are still to be read.
     Draft(Box<Draft>),
     Compaction(CompactionResponse),
     LeaseGrant(LeaseGrantResponse),
@@ -70,7 +70,7 @@ fn whole(response: Operation) -> Response {
 }
 
 impl Draft {
-    /// Reads the key-values from `view`. Returns the draft if that takes more than about `work` units.
+    /// Fills in the response's key-values from `view`. Returns `Err(self)` if that costs more than copying about `work` bytes.
     #[expect(clippy::result_large_err, reason = "the draft is moved on, whatever the result")]
     pub fn complete(mut self, view: &View, mut work: usize) -> Result<Response, Self> {
         let mut found = Vec::new();

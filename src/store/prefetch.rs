@@ -36,7 +36,7 @@ pub struct LookUp {
 }
 
 impl LookUp {
-    /// Looks up the keys that the first batch of `commands` puts. The result's `commands` is the range that it covers.
+    /// Looks up the keys put by the first few of `batch`'s commands in the range `commands`. The result has the range it covers.
     pub(super) fn of(
         reader: &Reader,
         batch: &Batch,
@@ -50,7 +50,7 @@ impl LookUp {
     }
 }
 
-/// Reads about `budget` bytes of the pages that applying `command` needs. Assumes that its [`LookUp`] is done separately.
+/// Prefetches about `budget` bytes of the pages that applying `command` reads. Keys of puts are left to a separate [`LookUp`].
 pub fn prefetch(view: &View, command: &Command, budget: usize) {
     Prefetch { view, budget }.command(command);
 }

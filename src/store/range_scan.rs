@@ -12,10 +12,10 @@ use super::record::Live;
 use super::scan::{Length, Scan, ScanEnd, Sink};
 use super::view::View;
 
-/// The most that computing the size of one key-value costs in a scan's budget, since its value is not read.
+/// The most bytes that a range scan charges to its budget for a key-value that it only measures, without reading the value.
 const MEASURED_BYTES_MAX: usize = 512;
 
-/// Reads a range of one view in steps.
+/// Encodes the response to a `RangeRequest` in steps of bounded work, which all read the same view of the store.
 #[derive(Debug)]
 pub struct RangeScan {
     view: View,
@@ -26,7 +26,7 @@ pub struct RangeScan {
 pub enum Step {
     /// The step's budget is spent, and the scan needs another step.
     More,
-    /// All key-values have been written.
+    /// The scan has encoded all key-values of the range. Holds the other fields of the `RangeResponse`.
     Done(RangeTail),
 }
 
@@ -35,7 +35,7 @@ pub enum Step {
 pub enum Begun {
     /// The first step's budget is spent. The scan continues with the rest of the range.
     More(Box<RangeScan>),
-    /// All key-values have been written.
+    /// The scan's first step has encoded the whole range. Holds the fields of the `RangeResponse` besides its key-values.
     Done(RangeTail),
 }
 
@@ -54,7 +54,7 @@ impl RangeScan {
         Ok(Self { scan: scan(&view, request)?, view })
     }
 
-    /// Makes the first [step](Self::step) of a range. Most ranges end with it, and need no clone of the view.
+    /// Begins a range scan with its first [step](Self::step). Clones `view` only if the range exceeds the budget, as few do.
     pub fn begin(
         view: &View,
         request: &RangeRequest,

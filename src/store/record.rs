@@ -32,7 +32,7 @@ pub struct Record<'a> {
     pub value: Value<'a>,
 }
 
-/// A version that is not a deletion, with its key and the id of the change that wrote it.
+/// A key-value as a put wrote it, never a tombstone, with the id of that change.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Live<'a> {
     pub(super) key: &'a [u8],
@@ -41,7 +41,7 @@ pub(super) struct Live<'a> {
 }
 
 impl<'a> Live<'a> {
-    /// The version that an index entry describes; `None` for a deletion. The value is read when it is needed.
+    /// Decodes the key-value of an index entry; `None` for a deletion. The value is read from the history on demand.
     #[inline]
     pub(super) fn of_entry(reader: &'a Reader, entry: Entry<'a>) -> Option<Self> {
         let id = ChangeId::from(entry.id);
@@ -53,7 +53,7 @@ impl<'a> Live<'a> {
         Some(Self { key: entry.key, id, record })
     }
 
-    /// The version that a change wrote; `None` for a deletion.
+    /// Decodes the key-value that a change in the history wrote; `None` for a deletion.
     #[inline]
     pub(super) fn of_change(change: &Change<'a>) -> Option<Self> {
         let (id, value) = (ChangeId::from(change.id), |form, _| Value::stored(form, change.value));
@@ -61,7 +61,7 @@ impl<'a> Live<'a> {
         Some(Self { key: change.key, id, record })
     }
 
-    /// The version that change `id` wrote. Panics if `reader` lacks it, or if it is a deletion.
+    /// Reads the key-value that change `id` wrote. Panics if `reader` lacks that change, or if it is a deletion.
     pub(super) fn known(reader: &'a Reader, id: ChangeId) -> Self {
         let live = reader.change(id.into()).and_then(|change| Self::of_change(&change));
         live.expect("invariant: a snapshot keeps its versions")
@@ -72,7 +72,7 @@ impl<'a> Live<'a> {
     }
 }
 
-/// Whether a change can be read. Used for data that may be damaged.
+/// Checks a stored change for damage: a put's metadata must decode, and its value must decompress to the recorded length.
 pub(super) fn is_sound(change: &Change<'_>) -> bool {
     let mut length = None;
     let record = Record::read(change.id.into(), change.head, |form, mut rest| {
@@ -86,7 +86,8 @@ pub(super) fn is_sound(change: &Change<'_>) -> bool {
 }
 
 impl<'a> Record<'a> {
-    /// Decodes the flags, create revision, version and lease of change `at`. `value` gets the remaining bytes. `None` if invalid.
+    /// Decodes the metadata of the key-value that change `at` wrote: flags, create revision, version and lease. The closure
+    /// `value` builds the value, and gets the bytes after the metadata. `None` if the metadata are invalid.
     #[inline]
     pub(super) fn read(
         at: ChangeId,
@@ -102,7 +103,7 @@ impl<'a> Record<'a> {
         Some(Self { create_revision: Revision(at.main.0 - age), version, lease, value })
     }
 
-    /// Replaces the contents of `buffer` by the encoded flags, create revision, version and lease.
+    /// Clears `buffer` and encodes the key-value's metadata into it: flags, create revision, version and lease.
     #[inline]
     pub(super) fn write_numbers(&self, at: ChangeId, buffer: &mut Vec<u8>) {
         debug_assert!(

@@ -41,7 +41,7 @@ pub(super) struct Length(pub(super) u64);
 #[derive(Debug, Default)]
 pub(super) struct Measure {
     pub(super) bytes: Length,
-    /// A copy of the scan that adds up the lengths without reading values, so that the scan itself stays at its beginning.
+    /// A copy of the range scan that runs ahead to add up the response's size without reading values. The original does not move.
     ahead: Option<Box<Scan>>,
 }
 
@@ -79,15 +79,15 @@ pub(super) struct Scan {
     order: Order,
     /// The most key-values to yield; `None` for all. Never 0, which means "all" in a request.
     limit: Option<u64>,
-    /// The most keys to take from the walk: 0 if only the count is wanted, `limit + 1` if the limit is applied before the sort
-    /// (as etcd does for a sort target without a sort order).
+    /// The most keys of the range to consider for the response: 0 for `count_only`, `limit + 1` if the limit is applied before
+    /// the sort (as etcd does for a sort target without a sort order).
     take: Option<u64>,
     taken: u64,
     counter: Counter,
     more: bool,
 }
 
-/// The result of a finished scan.
+/// The fields `more` and `count` of a `RangeResponse`, which are known once the range's scan has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ScanEnd {
     pub(super) more: bool,
@@ -115,7 +115,7 @@ pub(super) fn has_revision_filter(request: &RangeRequest) -> bool {
 }
 
 impl Scan {
-    /// A scan of the keys as they were after the change `until`, which must be readable.
+    /// Prepares a range request's scan of the keys as of the change `until`, which must still be readable in `view`.
     pub(super) fn new(
         view: &View,
         request: &RangeRequest,
@@ -170,7 +170,7 @@ impl Scan {
         })
     }
 
-    /// Works until `budget` bytes are spent or the end is reached. Subtracts the used bytes from the budget.
+    /// Passes the range's next key-values to `sink`, and subtracts their cost in bytes from `budget`. `None` if it runs out.
     pub(super) fn step(
         &mut self,
         reader: &Reader,
@@ -186,7 +186,7 @@ impl Scan {
         Some(end)
     }
 
-    /// Walks, counts and sorts, until `budget` is spent or all of that is done.
+    /// Visits and counts the range's keys, and sorts them if requested. `None` if `budget` runs out first: call it again.
     fn walk_to_end(
         &mut self,
         reader: &Reader,

@@ -15,11 +15,11 @@ use super::record::Live;
 use super::walk::{Progress, find};
 use super::work::spend;
 
-/// Memory of a key while it is sorted, besides its own bytes and those of its value.
+/// Estimated memory overhead of each key in the map that sorts a range, in addition to the bytes of the key and its value.
 const SORTING_BYTES: usize = 168;
-/// Memory of a key once it is sorted, besides its own bytes.
+/// Estimated memory overhead of each key in the finished result of a sorted range, in addition to the key's bytes.
 const SORTED_BYTES: usize = 64;
-/// Budget cost of inserting a key into the sort's map, of removing it, or of looking up its record again.
+/// The work to insert, remove or look up one key of a sorted range, in units of about one copied byte.
 const KEY_WORK: usize = 128;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,7 +67,7 @@ impl Sorted {
         Self { target, order, ..Self::default() }
     }
 
-    /// Adds a key, and returns the work that this took.
+    /// Inserts a key in sort order, and keeps only the first `limit` keys. Returns the work, in units of about one copied byte.
     pub(super) fn insert(&mut self, live: &Live<'_>, limit: Option<u64>, shape: Shape) -> usize {
         let place = (self.sort_key(live), self.inserted);
         let value_bytes = place.0.value_bytes();
@@ -110,7 +110,8 @@ impl Sorted {
         }
     }
 
-    /// Moves the keys to `sorted` and frees their sort keys, until `budget` is spent. Call it after the last insertion.
+    /// Moves the keys from the sorting map to the result queue and frees the values by which they were sorted, until the work
+    /// `budget` is spent. Call it after the last insertion.
     pub(super) fn settle(&mut self, budget: &mut usize) -> Progress {
         while let Some(((sort_key, _), key)) = self.sorting.pop_first() {
             self.held_bytes -= SORTING_BYTES - SORTED_BYTES + sort_key.value_bytes();
@@ -123,7 +124,8 @@ impl Sorted {
         Progress::Done
     }
 
-    /// After [`Sorted::settle`]: visits the next keys in order, until the work that `visit` returns has spent `budget`.
+    /// Passes the next key-values in sort order to `visit`, which returns its cost, until the work `budget` is spent. Call
+    /// [`Sorted::settle`] first.
     pub(super) fn visit(
         &mut self,
         reader: &Reader,

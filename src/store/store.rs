@@ -36,7 +36,7 @@ pub struct Store {
     compaction: Option<Compaction>,
     pub(super) scratch: Scratch,
     pub(super) application: Application,
-    /// The last entry's changes of leases.
+    /// The changes of leases that the last applied raft entry has made, in order.
     pub(super) lease_changes: Vec<LeaseChange>,
     /// The kinds of alarm that are raised, cached from the table `alarm`.
     pub(super) alarms: Raised,
@@ -238,7 +238,7 @@ impl Store {
         self.state.meta.revision
     }
 
-    /// The last applied entry; 0 before the first.
+    /// The index of the last applied raft entry; 0 before the first.
     pub fn applied(&self) -> Index {
         self.state.meta.applied
     }
@@ -247,7 +247,7 @@ impl Store {
         self.state.meta.term
     }
 
-    /// The faults of the newest view; none if all is well. The time is proportional to the data.
+    /// Checks the consistency of the published data, and returns the faults found. Takes time proportional to the data's size.
     pub fn check(&self) -> Vec<Fault> {
         check(&self.view())
     }

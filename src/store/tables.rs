@@ -14,12 +14,12 @@ pub enum Table {
     Users,
     /// etcd's bucket `authRoles`, which maps names to `authpb.Role`.
     Roles,
-    /// All records of v2's tables, as in the engine.
+    /// All records of the v2 API, under the same keys as in Urd's storage engine.
     V2,
 }
 
 impl Table {
-    /// Converts a key of etcd's bucket to the key in the engine's tables.
+    /// Converts a key in one of etcd's bbolt buckets to the key of the same record in Urd's storage engine.
     fn place(self, key: &[u8]) -> Vec<u8> {
         match self {
             Self::Leases => keys::lease(lease_of(key)).to_vec(),

@@ -29,9 +29,9 @@ use crate::tree::{BEGIN_BYTES, Tree};
 const REV: u8 = 0x02;
 const KV: u8 = 0xF0;
 const DELETION: &[u8] = &[1];
-/// Length of a change's id in a key.
+/// Length of the main revision (8 bytes) and the sub revision (4 bytes) in a key of the B+tree.
 const ID_BYTES: usize = 12;
-/// Bytes that one step of converting a B+tree adds to the engine's memory, before they can be written to disk.
+/// Bytes that one step of converting an earlier release's B+tree buffers in memory, before they can be written to disk.
 const STEP_BYTES: u64 = if cfg!(test) { 2000 } else { 128 << 20 };
 
 fn id_bytes(id: ChangeId) -> impl Iterator<Item = u8> {
@@ -61,12 +61,12 @@ fn read_rev<'a>(key: &[u8], mut value: &'a [u8]) -> Option<(ChangeId, &'a [u8])>
     (main >= 0).then_some((ChangeId { main: Revision(main), sub }, value))
 }
 
-/// Copies a verified tree into an engine, in steps.
+/// Copies the verified B+tree of an earlier release into the storage engine, in steps.
 pub(crate) struct FromTree {
     tree: Tree,
-    /// The key of the last record that was copied. The next step continues after it.
+    /// The key of the last B+tree record that was copied to the engine. Copying resumes after it.
     last: Option<Vec<u8>>,
-    /// Superseded changes up to this revision are not copied, because an interrupted compaction has removed only some of them.
+    /// Revision of a compaction that was interrupted in the B+tree, or -1. Key versions that it would have removed are skipped.
     compacted: Revision,
     /// Number of tree records read, for progress reports. A change has two records, in `rev` and in `kv`.
     read: u64,
@@ -81,7 +81,7 @@ impl FromTree {
         let meta = meta.ok_or_else(|| {
             tree.invalid("the store's numbers do not match the meta page".to_owned())
         })?;
-        // During a migration, superseded changes are kept: the migration has copied them, and expects to find them.
+        // During a migration from etcd, keep superseded key versions: the migration has copied them, and expects to find them.
         let is_migrating =
             tree.records(MIRROR_KEY).next().is_some_and(|(key, _)| key == MIRROR_KEY);
         let has_gaps = meta.finished_compaction != meta.compacted && !is_migrating;
@@ -89,7 +89,7 @@ impl FromTree {
         Ok(Self { tree, last: None, compacted, read: 0 })
     }
 
-    /// Estimates the most disk space that the converted files take, including the inputs of a running merge.
+    /// Estimates the peak disk space of the engine files that the B+tree is converted to, including the inputs of a merge.
     pub(crate) fn bytes_needed(&self) -> u64 {
         let sizes = self.tree.records(&[]).map(|(key, value)| match key.first() {
             Some(&REV) => 3 * value.len() + 80,
@@ -99,7 +99,7 @@ impl FromTree {
         sizes.map(|bytes| bytes as u64).sum()
     }
 
-    /// The fraction that is copied, 0 to 1.
+    /// The fraction of the B+tree's records that has been copied to the engine, from 0 to 1.
     pub(crate) fn progress(&self) -> f64 {
         self.read as f64 / self.tree.meta.records.max(self.read).max(1) as f64
     }
@@ -136,8 +136,8 @@ impl FromTree {
         Ok(true)
     }
 
-    /// Reads the version that change `at` wrote from the tree. `None` if the change has no valid record, `Some(None)` if it is
-    /// left out as compacted, and `Some(Some(None))` for a deletion.
+    /// Reads from the B+tree the version of `user_key` that change `at` wrote. `None`: its record is missing or invalid.
+    /// `Some(None)`: it is skipped as compacted. `Some(Some(None))`: it is a deletion.
     fn version(&self, at: ChangeId, user_key: &[u8]) -> Option<Option<Option<Record<'_>>>> {
         let (wanted, is_old) = (kv_key(user_key, at), at.main <= self.compacted);
         let newest = is_old.then(|| kv_key(user_key, ChangeId::last_of(self.compacted)));
@@ -154,7 +154,7 @@ impl FromTree {
 }
 
 impl View {
-    /// Builds a tree with the same data. `write` gets its pages in pieces, each with its offset, and the meta page last.
+    /// Converts this view to the B+tree of earlier releases. `write` gets pages with their file offset, the meta page last.
     pub(crate) fn build_tree<E>(
         &self,
         mut write: impl FnMut(u64, Vec<u8>) -> Result<(), E>,

@@ -76,11 +76,11 @@ fn chosen(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     compares: Compares,
-    /// While compares and checks run: the transactions whose chosen branch is not fully checked, the outermost first. Each has
-    /// its choice, and the number of checked operations.
+    /// Stack of the nested transactions whose chosen branch is being validated, the outermost first: whether the compares
+    /// succeeded, and how many of the branch's operations are validated.
     choosing: Vec<(bool, usize)>,
-    /// A checked operation deletes all keys from this one on. Only such open-ended deletions may overlap a put in one transaction
-    /// (see `validate`). A later put with `ignore_value` or `ignore_lease` then finds no key.
+    /// Start key of an open-ended `DeleteRange` earlier in this transaction. A later put with `ignore_value` or `ignore_lease`
+    /// finds no key from here on. Other deletions need no tracking, since `validate` lets none of them overlap a put.
     deleted_from: Option<Bytes>,
     /// The branch that each transaction takes: first the outer one's, then those of the transactions nested in its branch, depth
     /// first. `run` takes them from the front.
@@ -244,7 +244,7 @@ impl TxnRead {
         Self { view, request, progress: Progress::default(), drafting: Drafting::default() }
     }
 
-    /// Runs the transaction for about `work` units. Must not be called again after it has returned the response.
+    /// Continues the read-only transaction for about `work` units of `store::work`. Do not call it again after `Ready`.
     pub fn step(&mut self, mut work: usize) -> Poll<Result<Draft, Rejected>> {
         let Self { view, request, progress, drafting } = self;
         let (reader, newest) = (view.snapshot(), view.revision());

@@ -29,7 +29,7 @@ pub fn range(request: &RangeRequest) -> Result<(), Rejected> {
     Ok(())
 }
 
-/// Checks a range whose response is streamed.
+/// Checks a range request whose response is streamed. It may have neither a custom sort order nor revision filters.
 pub fn range_stream(request: &RangeRequest) -> Result<(), Rejected> {
     range(request)?;
     if !is_default_order(request) {

@@ -154,7 +154,7 @@ impl<'a> Value<'a> {
         self.form == Form::Plain || compression::is_frame(self.stored_bytes())
     }
 
-    /// Whether a value can be read. This decompresses it.
+    /// Whether the value is uncompressed, or decompresses without an error. The check decompresses all of it.
     pub(super) fn is_readable(self) -> bool {
         self.form == Form::Plain
             || compression::value_len(self.stored_bytes()).is_some_and(|bytes| {

@@ -34,7 +34,7 @@ pub(super) struct State {
     pub(super) v2: Numbers,
     pub(super) mirror: Option<Arc<Mirror>>,
     pub(super) hold: Option<Hold>,
-    /// Whether there may be [compressed values](super::compressed).
+    /// Whether the store may contain [compressed values](super::compressed).
     pub(super) has_compressed: bool,
     pub(super) recent_counts: Arc<RecentCounts>,
 }
@@ -102,7 +102,7 @@ impl View {
         }
     }
 
-    /// The last applied entry.
+    /// Index and term of the last raft entry that this view contains.
     pub fn stamp(&self) -> Stamp {
         Stamp { index: self.applied(), term: self.term() }
     }
@@ -116,7 +116,7 @@ impl View {
         self.0.state.meta.compacted
     }
 
-    /// [`View::compacted`] before the last compaction. `None` if there was none since the store was opened.
+    /// The compacted revision as it was before the last compaction. `None` without a compaction since the store was opened.
     pub(crate) fn compacted_before(&self) -> Option<Revision> {
         self.0.compaction.filter(|last| last.to == self.compacted()).map(|last| last.from)
     }
@@ -136,7 +136,7 @@ impl View {
         self.0.snapshot.live_keys()
     }
 
-    /// The last applied entry.
+    /// The index of the last raft entry that this view contains.
     pub fn applied(&self) -> Index {
         self.0.state.meta.applied
     }

@@ -40,7 +40,7 @@ impl Bounds {
         Self::new(&[], &[0])
     }
 
-    /// The first key and the exclusive end. Must not be called for a single key.
+    /// The key range's start and its exclusive end, `None` if unbounded. Must not be called if `is_one_key`.
     pub(super) fn range(&self) -> (&[u8], Option<&[u8]>) {
         debug_assert!(!self.is_one_key);
         (&self.from, self.to.as_deref())
@@ -55,7 +55,7 @@ pub(super) enum Progress {
 
 #[derive(Clone, Debug)]
 pub(super) struct Walk {
-    /// The last change that the walk sees.
+    /// The walk sees the keys as they were right after this change; later changes are invisible.
     until: ChangeId,
     direction: Direction,
     /// The part of the range that the walk has yet to visit.

@@ -84,7 +84,7 @@ pub fn for_each_change(
     stop.map_or(view.revision().next().min(revisions.end), Position::revision)
 }
 
-/// Calls `show` for the changes from `from` on and before revision `end`. Returns the change at which `show` breaks.
+/// Calls `show` for each key change from `from` up to, but excluding, revision `end`. Returns the position where `show` breaks.
 pub fn walk_changes(
     view: &View,
     from: Position,
@@ -127,7 +127,7 @@ impl EventField<'_> {
         })
     }
 
-    /// Bytes of the field, with its tag and length.
+    /// Encoded size of the event in `WatchResponse.events`, with its protobuf tag and length.
     pub fn bytes(&self) -> usize {
         field_bytes(self.event_bytes())
     }

@@ -76,7 +76,7 @@ fn hash(value: &impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// FNV-1a: unlike the standard library's hash, it is the same at every start.
+/// An FNV-1a hasher for choosing CPUs. Unlike the standard library's hasher, it gives the same result at every start.
 struct Fnv(u64);
 
 impl Hasher for Fnv {
@@ -86,7 +86,7 @@ impl Hasher for Fnv {
         }
     }
 
-    /// Mixes the high bits into the low ones, which FNV distributes badly, and which choose the CPU.
+    /// Folds the hash's high bits into its low bits: the low bits choose the CPU, and FNV distributes them badly.
     fn finish(&self) -> u64 {
         self.0 ^ (self.0 >> 32)
     }

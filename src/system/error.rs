@@ -11,7 +11,7 @@ use super::resources::Missing;
 
 #[derive(Debug, Error)]
 pub enum SystemError {
-    /// A signal ended the start.
+    /// A signal has stopped the process while it was still starting.
     #[error("stopped during the start")]
     Stopped,
     #[error("handle signals: {0}")]
@@ -44,7 +44,7 @@ impl FileError {
     /// The error for a failed operation on `path`. `context` names the operation, such as "write".
     pub fn new(context: &'static str, path: &Path, source: io::Error) -> Self {
         if matches!(source.kind(), io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory)
-        // Find the file that is in the way: `path` itself, or its nearest parent that exists.
+        // Look for a file where a directory should be: at `path` itself, or at its nearest parent that exists.
         && let Some(other) = path.ancestors().find(|part| fs::symlink_metadata(part).is_ok())
         && !other.is_dir()
         {

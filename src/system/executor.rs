@@ -42,7 +42,7 @@ where
 {
     let failed =
         |error: io::Error| SystemError::Executor { what: format!("start {name}: {error}") };
-    // Only the first executor that begins gets the body: one that has timed out may still wake up later.
+    // Only the first executor that starts takes the closure `body`: one whose start has timed out may still wake up later.
     let body = Arc::new(Mutex::new(Some(body)));
     // Each thread sends the number of its attempt once its executor runs, or an error. Sends fail after this function returns.
     let (reports, reported) = mpsc::channel();

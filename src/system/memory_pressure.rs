@@ -21,11 +21,11 @@ use urd_runtime::{Pool, Usage};
 
 /// Shortest interval between two readings of the kernel's counters of page faults and disk reads.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
-/// Faults within [`WINDOW`] at which memory pressure begins. One fault may cost ten milliseconds if much is read ahead. Fewer
+/// Number of major page faults within [`WINDOW`] that signals memory pressure. One may cost 10 ms with much read-ahead. Fewer
 /// faults are normal, for example for a page of the binary that is used for the first time.
 const FAULTS_TO_BEGIN: u64 = 4;
-/// Under memory pressure, prefetching is on above one disk read per this many writes. That is the break-even point: prefetching
-/// for this many writes takes 1 ms, about as long as one read of a slow disk.
+/// Under memory pressure, store pages are prefetched if writes need more than one disk read per this many revisions. That is the
+/// break-even point: prefetching for this many writes takes 1 ms, about as long as one read of a slow disk.
 const REVISIONS_PER_READ: u64 = 250;
 /// The period over which major page faults and disk reads are counted to detect memory pressure.
 const WINDOW: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ struct Look {
 }
 
 impl Look {
-    /// Reads the counters; call it on the log shard. `None` if the kernel does not report them.
+    /// Samples page faults and disk reads; call it on the thread that applies entries. `None` if the kernel does not report them.
     fn now(at: Instant, revision: Revision, prefetched: u64) -> Option<Self> {
         let Usage { major_faults: faults, pages_read: reads } = Usage::of_process()?;
         let misses = Usage::of_thread()?.major_faults + prefetched;
@@ -87,7 +87,7 @@ impl Growth {
 #[derive(Clone, Copy, Debug, Default)]
 struct Pressure {
     looked: Option<Instant>,
-    /// The sample from which faults and disk reads are counted. It is replaced every second.
+    /// The counters of page faults and disk reads at the start of the current one-second measuring window.
     window: Option<Look>,
     /// The last sample of the counters that showed a disk read; `None` without memory pressure.
     read: Option<Look>,
@@ -148,7 +148,7 @@ impl Prefetcher {
         }
     }
 
-    /// Runs `work`, which reads the pages of an entry, on another thread.
+    /// Runs `work` on a prefetch thread, and counts the pages that it reads from disk.
     pub fn run<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
         &self,
         work: F,

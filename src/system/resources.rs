@@ -27,7 +27,7 @@ const OTHER_BYTES: u64 = 1 << 20;
 /// Virtual address space for the allocator, the stacks of threads and a small checkpoint file.
 const ADDRESSES_MIN: u64 = 4 << 30;
 
-/// A missing resource, and how to get it.
+/// A system resource of which there is too little to start a member. The message says how to provide more.
 #[derive(Debug, Error)]
 pub enum Missing {
     #[error(

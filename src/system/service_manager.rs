@@ -12,7 +12,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::{Duration, Instant};
 
-/// How long a start may take before its status is sent.
+/// A member that is not ready after this time reports to the service manager what it waits for.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// The service manager's socket, and the notifications that were sent.
@@ -58,7 +58,7 @@ impl ServiceManager {
         self.watchdog.filter(|_| self.socket.is_some())
     }
 
-    /// Reports what the start waits for. Does nothing unless the start takes long.
+    /// Sends `STATUS=` with what the starting member waits for, once the start has taken `SILENCE_MAX`.
     pub fn starting(&self, status: &str) {
         let is_late = self.started.elapsed() >= SILENCE_MAX;
         if is_late && !self.is_ready.get() && *self.status.borrow() != status {
@@ -83,7 +83,7 @@ impl ServiceManager {
         }
     }
 
-    /// Pings the watchdog if there is one. After a restart for a repair, it is active even before the member is ready.
+    /// Sends `WATCHDOG=1` if systemd's watchdog is on. After a restart for a repair, the watchdog runs even during startup.
     pub fn ping_watchdog(&self) {
         if self.watchdog.is_some() {
             self.send("WATCHDOG=1");

@@ -16,14 +16,14 @@ use signal_hook::iterator::Signals;
 
 use super::error::SystemError;
 
-/// The longest time between a signal and the end of a wait.
+/// Interval at which waiting threads and tasks check whether the process must stop, as after SIGTERM.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Signals within this time after the first one count as the same request. `timeout` sends its signal twice: to its child, and
 /// to the process group.
 const REPEAT_TIME: Duration = Duration::from_secs(1);
 
-/// Two flags that ask the member to stop. SIGTERM and SIGINT set both; the member's own request sets only the first.
+/// Two shared flags: whether the member must stop for any reason, and whether SIGTERM or SIGINT has arrived.
 #[derive(Clone, Debug, Default)]
 pub struct Stop(Arc<AtomicBool>, Arc<AtomicBool>);
 
@@ -43,7 +43,7 @@ impl Stop {
             std::thread::sleep(REPEAT_TIME);
             is_overdue.store(true, Ordering::SeqCst);
         };
-        // An error is ignored: if no thread can be started, the check of the resources fails next, and names the limit.
+        // Ignore a failed spawn: the start checks the process's resource limits next, and its error names the exhausted one.
         urd_base::thread::spawn("urd-signals", arm).ok();
         Ok(stop)
     }

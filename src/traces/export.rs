@@ -41,7 +41,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Queues spans for the thread that sends them to the collector. Clones share one queue.
 #[derive(Clone, Debug)]
 pub(super) struct Exporter {
-    /// An item has the spans of one call.
+    /// Spans that wait to be sent to the collector, with one `Vec` for each traced call.
     queue: Arc<Queue<Vec<Span>>>,
     status: Arc<Status>,
 }
@@ -79,7 +79,7 @@ impl Exporter {
         Ok(Self { queue, status })
     }
 
-    /// Exports spans later, or counts them as lost if too many wait.
+    /// Queues one call's spans for the collector. If the queue is full, drops them and counts them as lost.
     pub(super) fn export(&self, spans: Vec<Span>) {
         let count = spans.len() as u64;
         if !self.queue.push(1, |calls| calls.push(spans)) {
@@ -176,7 +176,7 @@ async fn export(link: &Link<()>, request: ExportRequest) -> Result<ExportRespons
     timeout(EXPORT_TIMEOUT, call).await.map_err(late)?
 }
 
-/// Settings of the export.
+/// Settings for sampling traces and sending them to an OpenTelemetry collector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// `host:port` of the collector.
@@ -189,7 +189,7 @@ pub struct Options {
     pub rate: u32,
 }
 
-/// Counters for the metrics.
+/// Counters of exported and lost spans, for `/metrics`.
 #[derive(Debug, Default)]
 pub struct Status {
     /// Spans that a collector has accepted.

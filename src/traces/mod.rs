@@ -41,7 +41,7 @@ pub struct Tracer {
 }
 
 impl Tracer {
-    /// Starts the thread that exports. `begin` is called first on the thread. A collector that cannot be reached is no error.
+    /// Starts the thread that sends spans to the collector, which may be unreachable. `begin` runs first on that thread.
     ///
     /// # Errors
     /// The thread cannot be started, or the collector's address is invalid.

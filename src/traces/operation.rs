@@ -10,10 +10,10 @@ use urd_store as store;
 use super::otlp::Attribute;
 use crate::rpc::Method;
 
-/// The name and the attributes of an operation.
+/// The name and the attributes of the trace span for an operation inside a call, such as `put` or `range`.
 pub(super) type Operation = (&'static str, Vec<Attribute>);
 
-/// The operation of a request. `None` if etcd has no span for it, or if the request is malformed.
+/// The span name and attributes for a gRPC request. `None` if etcd has no span for it, or if the request is malformed.
 pub(super) fn of(method: Method, message: &Bytes) -> Option<Operation> {
     fn read<M: Message + Default>(message: &Bytes) -> Option<M> {
         M::decode(message.clone()).ok()

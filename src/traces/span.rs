@@ -22,13 +22,13 @@ pub(super) struct Span {
     place: SpanContext,
     id: [u8; 8],
     method: Method,
-    /// The request. Empty if the method streams requests.
+    /// The encoded request of the traced call. Empty if the method streams requests.
     message: Bytes,
     /// When the call began, on the wall clock and on the monotonic clock.
     begun: (SystemTime, Instant),
     /// The durations of a write's stages, and when its result became visible to readers.
     written: Option<(Stages, Instant)>,
-    /// Requests of a stream without a response.
+    /// The traced stream's requests that still wait for a response, oldest first, each with the start time of its span.
     waiting: VecDeque<(Operation, Instant)>,
 }
 
@@ -91,7 +91,7 @@ impl Span {
         }
     }
 
-    /// Exports the span of a stream's oldest request without a response, if there is one.
+    /// Ends and exports the span of the traced stream's oldest waiting request, if there is one.
     fn end_request(&mut self) {
         if let Some((operation, start)) = self.waiting.pop_front() {
             self.exporter.export(vec![self.child(self.id, operation, (start, Instant::now()))]);
@@ -195,10 +195,10 @@ fn code_name(code: Code) -> &'static str {
     }
 }
 
-/// The trace and the parent of a span.
+/// The ids of the trace that a span belongs to, and of its parent span.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SpanContext {
     pub(super) trace: [u8; 16],
-    /// The client's span.
+    /// The id of the client's span, from the call's `traceparent` metadata. `None` if the trace begins at this server.
     pub(super) parent: Option<[u8; 8]>,
 }

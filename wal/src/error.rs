@@ -31,7 +31,7 @@ pub struct LostEnd {
     pub file: String,
     pub known: Position,
     pub found: Position,
-    /// The last entry that the log still has.
+    /// The index of the last entry that remains in the log, which has lost its end.
     pub last: u64,
 }
 
@@ -69,7 +69,7 @@ pub enum AppendError {
     /// The write would not fit any segment.
     #[error("a write of {bytes} bytes exceeds the {bytes_max} that fit a segment")]
     TooLarge { bytes: usize, bytes_max: usize },
-    /// A write has failed before, or was abandoned. See [`WriteError`].
+    /// The log refuses all appends, because an earlier write failed or was abandoned. See [`WriteError`].
     #[error("the log has failed and accepts nothing more")]
     Failed,
 }

@@ -31,7 +31,7 @@ use std::fmt;
 pub const HARD_STATE_BYTES_MAX: usize = 1024;
 /// The first bytes of every segment.
 pub(crate) const MAGIC: [u8; 8] = *b"urd-wal\n";
-/// The one version this code reads and writes.
+/// The format version in segment headers. This release reads and writes no other.
 pub(crate) const VERSION: u32 = 1;
 /// Bytes of the segment header's fields. The rest up to the first write is zero.
 pub(crate) const SEGMENT_HEADER_BYTES: usize = 36;
@@ -189,7 +189,7 @@ pub(crate) struct SegmentHeader {
     pub(crate) id: SegmentId,
     /// The block size of the segment's writes, in bytes.
     pub(crate) block: u32,
-    /// The size of the file.
+    /// The size of the segment file, in bytes.
     pub(crate) bytes: u32,
     /// The initial value of the segment's frame checksums. Clients cannot know it, so they cannot put bytes into a value that
     /// would pass for a frame.
@@ -228,7 +228,7 @@ impl SegmentHeader {
             return fault(segment_header::MAGIC, format!("\"{}\"", magic.escape_ascii()), expected);
         }
         let version = word(segment_header::VERSION);
-        // If the checksum is right with this code's version in place, the version field is damaged, not newer.
+        // Tell a newer format from a damaged version field: with damage, the checksum matches once `VERSION` is put back.
         let mut repaired = *record;
         put(&mut repaired, segment_header::VERSION, &VERSION.to_le_bytes());
         let (covered, _) = repaired.split_at(segment_header::CRC);
@@ -458,13 +458,12 @@ impl<'a> Encoder<'a> {
         start
     }
 
-    /// Length of the frames so far.
+    /// The bytes of all frames that have been encoded for this write, without padding.
     pub(crate) fn bytes(&self) -> usize {
         self.at
     }
 
-    /// Zeroes the padding (the buffer's memory may have held anything) and returns the last
-    /// checksum.
+    /// Zeroes the write's padding, since the buffer may have old contents, and returns the checksum of the last frame.
     pub(crate) fn finish(self) -> u32 {
         let (_, padding) = self.buffer.split_at_mut(self.at);
         padding.fill(0);

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use crate::format::{Position, SegmentId};
 
-/// The place of an entry's frame, and the length of its payload.
+/// Where a log entry is on disk: its segment file, the offset of its frame, and the length of its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Location {
     pub(crate) segment: SegmentId,
@@ -21,7 +21,7 @@ impl Location {
     }
 }
 
-/// The entries of the log, without a gap.
+/// Maps each log entry's index to its location in the segment files. The indexes are consecutive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Index {
     /// The index before the first entry. The entries are `base + 1 ..= base + entries.len()`.

@@ -34,7 +34,7 @@ use crate::writer::{Batch, Completed, Entry, Seat, Window, WriteNumber};
 /// Payload size up to which an entry may use the space reserved for hard states, so that a new leader can append its empty entry.
 /// The caller checks other entries with [`Log::has_space`], which leaves that space out.
 const KEPT_ENTRY_BYTES: usize = 16;
-/// Segments kept ready besides the one in use.
+/// Number of empty log segments that are prepared in advance, besides the one being written.
 const READY_MAX: usize = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub struct Recovered {
     /// The index of the first entry; `last + 1` if there are none. Only the caller, which has the snapshot, can tell whether
     /// earlier entries were trimmed or lost.
     pub first: u64,
-    /// The last entry; `first - 1` when there are none.
+    /// The index of the last entry that recovery has found; `first - 1` if the log is empty.
     pub last: u64,
     pub hard_state: Option<Vec<u8>>,
     /// Warnings for the operator, such as a torn tail that was cut, a disk that is not durable, or an unknown file.
@@ -52,7 +52,7 @@ pub struct Recovered {
 struct Segment<F> {
     header: SegmentHeader,
     origin: Origin,
-    /// The offset of the next write.
+    /// The byte offset in the segment's file at which the next write begins.
     end: u32,
     /// The highest index of any entry in the segment, even of one that was replaced later: until the replacement is durable, a
     /// crash brings the replaced entry back.
@@ -117,8 +117,8 @@ impl<F> Default for Files<F> {
 pub enum Waiting {
     /// Only the task that runs the write waits. Its thread continues with other tasks.
     Task,
-    /// The whole thread blocks, and the write completes at the future's first poll. This saves a pass of the executor and, on
-    /// many devices, a kernel worker, which is most of what a small write costs besides the device.
+    /// The log write blocks the whole thread, and completes at its future's first poll. This avoids a round trip through the
+    /// executor and, on many devices, a kernel worker thread: most of a small write's software overhead.
     Thread,
 }
 
@@ -126,8 +126,7 @@ pub enum Waiting {
 #[must_use = "nothing is written until `done` is run"]
 pub struct Write<F> {
     pub number: WriteNumber,
-    /// Does the write. Dropping it before it has completed leaves a hole, so the log then fails as if
-    /// the write had failed.
+    /// The future that writes the appended bytes to disk. Dropping it early leaves a hole, which the log treats as a write error.
     pub done: F,
 }
 
@@ -149,7 +148,7 @@ pub struct Log<D: Disk> {
     chain: u32,
     /// Whether the last write is nothing but a sync marker: damage to it loses nothing.
     ends_empty: bool,
-    /// The last index according to the written frames. It differs from the index in memory until a [`Log::restart`] is written.
+    /// The last entry's index according to the log's writes. Differs from `last_index` while a [`Log::restart`] is unwritten.
     last_written: u64,
     /// Whether the next write has to record that [`Log::restart`] has dropped all entries.
     restart_pending: bool,
@@ -280,7 +279,7 @@ impl<D: Disk> Log<D> {
         self.window.durable_end()
     }
 
-    /// Number of writes after the durable prefix of the log, complete or not.
+    /// Number of log writes that are not durable yet, or follow one that is not.
     pub fn in_flight(&self) -> usize {
         self.window.in_flight()
     }
@@ -378,9 +377,9 @@ impl<D: Disk> Log<D> {
         Ok(self.encode(waiting, hard_state, entries))
     }
 
-    /// An empty write as a sync marker, for a log at rest. Without one, damage to the last write looks
-    /// like a torn write, and the next opening would cut it. `None` while writes are in flight, if the
-    /// last write was a sync marker, and without space beyond what is kept for hard states.
+    /// Appends an empty write to an idle log, as proof that earlier writes were durable. Without it, recovery would take damage
+    /// to the last write for a torn write, and cut it off. `None` while writes are in flight, if the last write was a sync
+    /// marker, or if only the space reserved for hard states is left.
     pub fn sync_marker(
         &mut self,
     ) -> Option<Write<impl Future<Output = Result<Completed, WriteError>> + use<D>>> {
@@ -598,7 +597,7 @@ impl<D: Disk> Log<D> {
         });
     }
 
-    /// Where the log ended before the current segment, if that has no write yet.
+    /// The frame that links the current segment to the end of the previous one. `None` after the segment's first write.
     fn start(&self) -> Option<Start> {
         let tail = self.tail();
         if tail.end > format::data_offset(tail.header.block) {
@@ -608,7 +607,7 @@ impl<D: Disk> Log<D> {
         Some(Start { after: before.map_or(Position::default(), Segment::end_position) })
     }
 
-    /// Encodes a write for the current segment, and adds its entries to the index. The caller has checked that it fits.
+    /// Encodes a write for the current segment, and records where its entries are. The caller has checked that it fits.
     fn encode(
         &mut self,
         waiting: Waiting,
@@ -667,7 +666,7 @@ impl<D: Disk> Log<D> {
         self.check_invariants();
     }
 
-    /// The future that does a write. It fails the log unless it completes.
+    /// The future that writes `buffer` to the current segment. If it fails or is dropped early, the log accepts no more writes.
     fn write(
         &self,
         waiting: Waiting,
@@ -733,7 +732,7 @@ impl<D: Disk> Log<D> {
     }
 }
 
-/// Fails the log if dropped before its release: the write failed or was abandoned.
+/// A guard that a log write holds until it succeeds. If dropped earlier, it marks the log as failed, which stops all writes.
 struct Latch(Option<Rc<Cell<bool>>>);
 
 impl Latch {

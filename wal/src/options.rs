@@ -57,8 +57,7 @@ fn mix(salt: u64, id: u64) -> u32 {
     (z ^ (z >> 31)) as u32
 }
 
-/// Space kept for hard states: a sixteenth of the segment, at least enough for four elections, at
-/// most 256 KiB.
+/// Bytes of a log segment reserved for raft's hard states: a sixteenth of it up to 256 KiB, but enough for four elections.
 pub(crate) fn reserve_bytes(segment_bytes: u32, block: u32) -> usize {
     let least = 4 * block as usize;
     format::padded((segment_bytes as usize / 16).min(256 << 10), block).max(least)

@@ -56,8 +56,8 @@ impl Scan {
         self.chain.last().map_or(RunEnd::Blank, |tail| tail.place)
     }
 
-    /// Classifies the next segment: it continues the log, comes after a break, or is unused. Later segments do not change the
-    /// result. The segment's link may move the end of the previous segment back.
+    /// Classifies the next scanned segment: it continues the log, comes after a break, or is unused. Later segments do not change
+    /// the result. If `segment` records an earlier end of the previous segment, that end may replace the scanned one.
     fn add(&mut self, mut segment: SegmentScan) {
         let next = self.next(&segment);
         let case = Case { place: self.place(), next, later: Later::Nothing };
@@ -116,7 +116,7 @@ pub(crate) enum Next {
     Absent,
     /// The segment has writes, but its first write is missing or damaged.
     Headless,
-    /// The segment continues exactly after the last valid write.
+    /// The segment's first write links exactly to the end of the last valid write before the segment.
     Follows,
     /// The segment's first write does not link to the last valid write before the segment.
     Astray,
@@ -264,8 +264,8 @@ pub(crate) fn case(scan: &Scan) -> (Case, Option<SyncMarker>) {
     (case, marker)
 }
 
-/// Reads all files. Fails at once on what no crash can explain: an unreadable file, or a segment
-/// without a valid header, because that is durable before the first frame.
+/// Reads all files in the log's directory. Fails at once on damage that no crash explains: an unreadable file, or a segment
+/// without a valid header, which is made durable before the segment's first frame.
 pub(crate) async fn scan<D: ReadDisk>(disk: &D) -> Result<Scan, OpenError> {
     let mut listed = disk.list().await.map_err(failed(disk, "list", ""))?;
     listed.sort_by(|a, b| a.name.cmp(&b.name));
@@ -386,7 +386,7 @@ fn found(scan: &Scan) -> String {
     found
 }
 
-/// Describes the end of the log. `marker` proves that the log was durable beyond that end.
+/// Builds the damage report for the place where the valid log ends. `marker` proves that the log was durable beyond it.
 fn damage<D: ReadDisk>(disk: &D, scan: &Scan, marker: Option<SyncMarker>) -> Damage {
     let expected = match marker {
         Some(marker) => format!(

@@ -17,7 +17,7 @@ pub use crate::segment::segment_name as file_name;
 /// The entries from an unbroken sequence of valid writes in a damaged log. The log once had these entries, in this order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fragment {
-    /// The index before the first entry.
+    /// The log index just before this fragment's first entry.
     pub base: u64,
     pub entries: Vec<Vec<u8>>,
     /// The last hard state in the fragment's writes.
@@ -52,13 +52,13 @@ impl Fragment {
 /// The readable parts of a damaged log.
 #[derive(Debug, Default)]
 pub struct Salvage {
-    /// The fragments, in the order in which they were written.
+    /// The unbroken sequences of entries that were recovered, in the order in which they were written.
     pub fragments: Vec<Fragment>,
-    /// Whether the last fragment ends where the log did. If not, durable writes after it are lost.
+    /// Whether the recovered writes reach the end of the damaged log. If not, durable writes after them are lost.
     pub has_end: bool,
 }
 
-/// Reads all valid writes, and changes nothing. `known_end` is a position that was durable.
+/// Reads all valid writes of a damaged log, and changes no file. The log is known to have been durable up to `known_end`.
 pub async fn salvage<D: ReadDisk>(disk: &D, known_end: Position) -> Result<Salvage, FileError> {
     let mut listed = disk.list().await.map_err(failed(disk, "list", ""))?;
     listed.sort_by(|a, b| a.name.cmp(&b.name));
@@ -83,7 +83,7 @@ struct Walk {
     /// The end of the last valid write. `crc` is the checksum of that write's last frame.
     end: Position,
     crc: u32,
-    /// The furthest position that may have been durable.
+    /// The furthest position up to which the log may have been durable. If the valid writes end earlier, its end counts as lost.
     durable: Position,
 }
 
@@ -131,8 +131,8 @@ pub async fn remove<D: Disk>(disk: &D) -> Result<(), FileError> {
     disk.sync_directory().await.map_err(failed(disk, "sync", ""))
 }
 
-/// Verifies a segment up to `end`, one of [`Log::durable_parts`](crate::Log::durable_parts). `read` appends the next bytes of
-/// the file `file`, and none at its end.
+/// Verifies a log segment up to `end`, one of [`Log::durable_parts`](crate::Log::durable_parts). `read` must append the segment's
+/// next bytes to its argument and return their number, 0 at the end. `file` names the segment in errors.
 pub fn verify(
     file: &str,
     end: Position,

@@ -22,7 +22,7 @@ use crate::format::{
 /// The kind of bytes that follow a segment's last valid write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RunEnd {
-    /// Zeros, or no space for another write.
+    /// Zeros follow the segment's last valid write, or the segment has no space for another write.
     Blank,
     /// Bytes that are not of this segment, but of the file's earlier use under another id.
     Leftover,
@@ -43,7 +43,7 @@ impl fmt::Display for RunEnd {
     }
 }
 
-/// An entry, restart or hard state in a segment's valid writes. Recovery applies these in order.
+/// A WAL record that recovery replays in order: an entry, a reset of the log after a snapshot, or a hard state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
     Entry { index: u64, offset: u32, bytes: u32 },
@@ -55,13 +55,13 @@ pub(crate) enum Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Link {
     pub(crate) after: Position,
-    /// The checksum of the last frame before the segment.
+    /// The checksum of the previous segment's last frame, which chains the two segments.
     pub(crate) previous: u32,
     /// The index of the last entry before the segment.
     pub(crate) last: u64,
 }
 
-/// A write's record of how far the log was durable when it was encoded. Markers are ordered by that durable position.
+/// The position up to which the WAL was durable when a write was encoded, stored in that write. Ordered by that position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SyncMarker {
     pub(crate) durable: Position,
@@ -72,11 +72,11 @@ pub(crate) struct SyncMarker {
 /// The state of a segment's scan after one valid write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Followed {
-    /// The offset of the next write.
+    /// The offset in the segment at which this write ends, with its padding, and the next one begins.
     end: u32,
     /// The checksum of the write's last frame.
     crc: u32,
-    /// The index of the last entry.
+    /// The index of the log's last entry after this write.
     last: u64,
     /// The number of entries, restarts and hard states in the segment up to the end of the write.
     events: usize,
@@ -93,7 +93,7 @@ pub(crate) struct SegmentScan {
     /// The kind of bytes after the last valid write. `fault` says why they are not a valid write.
     pub(crate) place: RunEnd,
     pub(crate) fault: String,
-    /// The furthest durable position that the segment's unbroken sequence of valid writes records.
+    /// The highest sync marker (the position up to which the WAL was durable) in the writes before the segment's first flaw.
     pub(crate) marker_in_run: Option<SyncMarker>,
     pub(crate) marker_after: Option<SyncMarker>,
     /// The highest index of any entry in the segment, replaced later or not. Set when recovery replays the segment.
@@ -109,7 +109,7 @@ impl SegmentScan {
         self.run.len() as u64
     }
 
-    /// The offset of the next write.
+    /// The offset in the segment after its last valid write, where the next write would begin.
     pub(crate) fn end(&self) -> u32 {
         self.run.last().map_or(format::data_offset(self.header.block), |write| write.end)
     }
@@ -118,7 +118,7 @@ impl SegmentScan {
         Position { segment: self.id(), offset: self.end() }
     }
 
-    /// The checksum of the last frame of the last valid write.
+    /// The checksum of the last frame in the segment's valid writes, to which the next write is chained. 0 without writes.
     pub(crate) fn crc(&self) -> u32 {
         self.run.last().map_or(0, |write| write.crc)
     }
@@ -198,7 +198,7 @@ impl SegmentScan {
         });
     }
 
-    /// Searches every block after the last valid write for later writes, and keeps the furthest durable position they record.
+    /// Searches the segment after its last valid write for sync markers, with which recovery tells damage from a torn tail.
     fn find_later_marker(&mut self, bytes: &[u8]) {
         for offset in (self.end()..self.header.bytes).step_by(self.header.block as usize) {
             let block = bytes.get(offset as usize..).unwrap_or_default();
@@ -267,7 +267,7 @@ fn first_frame<'a>(rest: &'a [u8], header: &SegmentHeader) -> Verdict<Frame<'a>>
     })
 }
 
-/// The frames after the head of a write with their offsets, all valid and chained.
+/// Decodes the frames that follow the `head` frame of a WAL write, with their offsets. Fails if their checksum chain is broken.
 pub(crate) fn inner_frames<'a>(
     whole: &'a [u8],
     head: &Frame<'a>,

@@ -90,7 +90,7 @@ pub(crate) struct Ready<F> {
 
 type Step<T> = Result<T, FileError>;
 
-/// Makes the segment that `header` describes, from a spare if there is one.
+/// Creates the log segment that `header` describes. Reuses the file `spare` if given, or else fills a new file with zeros.
 pub(crate) async fn make<D: Disk>(
     disk: &D,
     header: SegmentHeader,
@@ -110,7 +110,7 @@ pub(crate) async fn make<D: Disk>(
     begun
 }
 
-/// Turns a file of zeros or a spare into an empty segment.
+/// Turns the zero-filled or recycled file `name` into an empty log segment: writes `header`, and durably renames it to `segment`.
 async fn begin<D: Disk>(
     disk: &D,
     name: &str,
@@ -205,7 +205,7 @@ pub(crate) struct Retired {
     pub(crate) origin: Origin,
 }
 
-/// The process that wrote a segment.
+/// Whether this process or an earlier one wrote a log segment. Only the files of this process may be reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     /// This process wrote the segment, and all its writes have completed.
@@ -214,17 +214,15 @@ pub(crate) enum Origin {
     Earlier,
 }
 
-/// Background work of the log: recycles what was trimmed and makes the next segment. See
-/// [`Log::prepare`](crate::Log::prepare).
+/// A background job that recycles trimmed log segments and creates the next one. See [`Log::prepare`](crate::Log::prepare).
 #[must_use = "does nothing until it is run"]
 pub struct Prepare<D: Disk> {
     pub(crate) disk: D,
-    /// Files whose last write has completed.
+    /// Segment files to close, because their last write has completed.
     pub(crate) close: Vec<Rc<D::File>>,
     /// Trimmed segments to recycle or remove, oldest first.
     pub(crate) retire: Vec<Retired>,
-    /// Complete files that are no part of the log, all of `segment_bytes`, all created by this
-    /// process.
+    /// Files outside the log that are kept for reuse as segments. This process created them all, with `segment_bytes` each.
     pub(crate) spares: Vec<SegmentId>,
     pub(crate) make: Option<SegmentHeader>,
     pub(crate) segment_bytes: u32,
@@ -235,7 +233,7 @@ pub struct Prepare<D: Disk> {
 pub struct Prepared<D: Disk> {
     pub(crate) ready: Option<Ready<D::File>>,
     pub(crate) spares: Vec<SegmentId>,
-    /// Segments that could not be retired because of an error.
+    /// Trimmed log segments that could not be recycled or removed because of an error.
     pub(crate) retire: Vec<Retired>,
     pub(crate) error: Option<FileError>,
 }
@@ -268,7 +266,7 @@ impl<D: Disk> Prepare<D> {
     async fn recycle(&mut self) -> Step<()> {
         let spares_max = self.retire.len().clamp(*SPARES.start(), *SPARES.end());
         for spare in self.spares.split_off(spares_max.min(self.spares.len())) {
-            // After an error, the next `Log::open` removes the spare.
+            // Ignore a failed removal of a surplus spare file: the next `Log::open` removes it.
             self.disk.remove(&spare_name(spare)).await.ok();
         }
         while let Some(retired) = self.retire.first().copied() {

@@ -52,7 +52,7 @@ pub(crate) struct Batch<'a> {
 pub(crate) struct Seat {
     pub(crate) at: Position,
     pub(crate) salt: u32,
-    /// Checksum of the last frame before the write.
+    /// Checksum of the log's last frame before the new write.
     pub(crate) previous: u32,
     /// Index of the last entry before the write.
     pub(crate) last: u64,
@@ -61,7 +61,7 @@ pub(crate) struct Seat {
 }
 
 impl Batch<'_> {
-    /// Bytes of the frames, without the padding.
+    /// Total size of this log write's frames, without the padding.
     pub(crate) fn bytes(&self) -> usize {
         let head = format::frame_bytes(format::WRITE_HEAD_BYTES);
         let start = self.start.map_or(0, |_| format::frame_bytes(format::START_BYTES));
@@ -115,13 +115,13 @@ pub struct Completed {
     pub(crate) number: WriteNumber,
 }
 
-/// The accepted writes after the durable prefix of the log.
+/// Tracks the log writes in flight, which may complete out of order, and the position up to which the log is durable.
 #[derive(Debug)]
 pub(crate) struct Window {
     /// The last write that is durable together with all writes before it.
     durable: WriteNumber,
     durable_end: Position,
-    /// The writes after `durable`, in order.
+    /// The submitted writes after the log's durable prefix, oldest first. Some may have completed out of order.
     in_flight: VecDeque<InFlight>,
 }
 
@@ -132,12 +132,12 @@ struct InFlight {
 }
 
 impl Window {
-    /// A window with no write in flight. Everything before `durable_end` is durable.
+    /// Starts with no write in flight, for a log that is durable up to `durable_end`.
     pub(crate) fn new(durable_end: Position) -> Window {
         Window { durable: WriteNumber(0), durable_end, in_flight: VecDeque::new() }
     }
 
-    /// Adds a write that ends at `end`, and numbers it.
+    /// Registers a write in flight that ends at the log position `end`, and returns its sequence number.
     pub(crate) fn submit(&mut self, end: Position) -> WriteNumber {
         assert!(end > self.end(), "invariant: writes are laid out in order");
         self.in_flight.push_back(InFlight { end, done: false });
@@ -152,7 +152,7 @@ impl Window {
         self.in_flight.back().map_or(self.durable_end, |write| write.end)
     }
 
-    /// Records that a write is durable and moves the boundary up to the first write that is not.
+    /// Records that a write is durable, and extends the log's durable prefix if possible. Returns the last write of that prefix.
     pub(crate) fn complete(&mut self, number: WriteNumber) -> WriteNumber {
         let nth =
             number.0.checked_sub(self.durable.0 + 1).and_then(|nth| usize::try_from(nth).ok());

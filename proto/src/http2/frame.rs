@@ -6,7 +6,7 @@ use std::fmt;
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Size of an HTTP/2 frame header.
 pub const HEAD_BYTES: usize = 9;
-/// Largest payload by default. Neither the server nor the load generator advertises more.
+/// HTTP/2's default size limit of a frame's payload. Neither the server nor the load generator advertises a higher one.
 pub const PAYLOAD_BYTES_MAX: usize = 16_384;
 /// Largest stream id. A connection that has used it must be replaced.
 pub const STREAM_ID_MAX: u32 = (1 << 31) - 1;

@@ -78,7 +78,7 @@ const STATIC_TABLE: [(&str, &str); 61] = [
 pub const STATIC_ENTRIES: usize = STATIC_TABLE.len();
 /// Default size of a dynamic table.
 pub const TABLE_BYTES_DEFAULT: usize = 4096;
-/// Bytes that an entry of a table, or a field of a list, counts besides its name and value (RFC 7541, section 4.1).
+/// Bytes that HPACK adds to the name and value in the size of a table entry or a header field (RFC 7541, section 4.1).
 pub const ENTRY_OVERHEAD_BYTES: usize = 32;
 
 /// Why a header block could not be read.
@@ -98,7 +98,7 @@ pub enum HeaderError {
     ListTooLarge,
 }
 
-/// The fields of one decoded block, in order. It can be reused for the next block.
+/// The header fields of one decoded header block, in order. Its buffers can be reused for the next block.
 #[derive(Clone, Debug)]
 pub struct Fields {
     /// The names and values of all header fields, concatenated.
@@ -128,8 +128,8 @@ impl Fields {
         self.list_bytes > self.list_bytes_max
     }
 
-    /// Whether the list is more than twice as large as allowed. The decoder stops then: one byte can refer to a large entry of
-    /// the table, so the work for the rest of the block would be unbounded.
+    /// Whether the header list is over twice its size limit. Decoding then stops: one byte can refer to a large table entry, so
+    /// the work for the rest of the header block would be unbounded.
     fn overflowed_far(&self) -> bool {
         self.list_bytes / 2 > self.list_bytes_max
     }
@@ -215,7 +215,7 @@ impl Decoder {
     pub fn decode(&mut self, mut block: &[u8], fields: &mut Fields) -> Result<(), HeaderError> {
         fields.clear();
         while let Some(&first) = block.first() {
-            // The number of leading zeros shows the representation (RFC 7541, section 6).
+            // The first byte's leading zeros select an indexed field, a literal or a table size update (RFC 7541, section 6).
             match first.leading_zeros() {
                 0 => {
                     let (name, value) = self.entry(take_integer(&mut block, 7)?)?;

@@ -29,7 +29,7 @@ const LENGTH_MAX: usize = 30;
 /// The most one-bits with which a Huffman-coded string may be padded to whole bytes.
 const PADDING_BITS_MAX: u32 = 7;
 
-/// For each length: the first code word, the number of code words, and the position of their first symbol.
+/// Decoding tables. For each code length: the first code word, the number of code words, and where their symbols begin.
 struct Tables {
     first: [u32; LENGTH_MAX + 1],
     count: [u32; LENGTH_MAX + 1],

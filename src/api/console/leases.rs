@@ -34,7 +34,7 @@ const LISTED_BYTES_MAX: usize = 32 * 1024;
 const KEY_BYTES_MAX: usize = 1024;
 
 pub(super) async fn serve<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> Response<Bytes> {
-    // Leases show keys. With the JSON gateway disabled, plain HTTP must show no keys, so the response is 404.
+    // The lease pages list keys, which plain HTTP must not expose while the JSON gateway is disabled. So respond with 404.
     if !node.state().limits.gateway {
         return responses::not_found();
     }

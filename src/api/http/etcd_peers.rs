@@ -30,7 +30,7 @@ pub(super) fn record(request: &Request<Bytes>) {
     }
 }
 
-/// A text to append to the reason why this member is not ready. Empty unless a member runs etcd.
+/// A suffix for this member's "not ready" message, saying that a peer still runs etcd. Empty if none has connected lately.
 pub(super) fn hint() -> String {
     match *LAST.lock().unwrap_or_else(PoisonError::into_inner) {
         Some((seen, _)) if seen.elapsed() < SILENCE => format!(": {REASON}"),

@@ -108,7 +108,7 @@ impl Checks {
         Some(Self { endpoint, chosen: vec![*check], is_one: true })
     }
 
-    /// Runs the checks. The parameter `exclude` skips some of them, unless the path names one.
+    /// Runs the checks of `/livez` or `/readyz`. The query parameter `exclude` skips checks, unless the path names a single one.
     pub(super) async fn run<N: Log + Upkeep>(
         self,
         node: &Rc<N>,

@@ -46,7 +46,7 @@ async fn is_root<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> bool {
         return v2::is_root(node, request).await;
     }
     let is_root = || known_rank(&**node, request) == Rank::Root;
-    // The token may be newer than this shard's state. A linearizable read brings the shard up to date.
+    // A new auth token may not have reached this shard yet, so check again after a linearizable read, which waits for it.
     is_root() || (linearizable(node).await.is_ok() && is_root())
 }
 

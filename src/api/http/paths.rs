@@ -6,7 +6,7 @@ use urd_store::v2::Path;
 
 use crate::rpc::responses::{with_status, with_type};
 
-/// Removes empty, `.` and `..` parts. A slash at the end stays.
+/// Removes empty segments from a URL's path, and resolves `.` and `..`. A trailing slash stays.
 pub fn clean(path: &str) -> String {
     let mut clean = Path::new(path).to_string();
     if path.ends_with('/') && !clean.ends_with('/') {
@@ -15,7 +15,7 @@ pub fn clean(path: &str) -> String {
     clean
 }
 
-/// Redirects a request whose path has empty or dotted parts, such as `//health`.
+/// Redirects a request whose path has empty, `.` or `..` segments, such as `//health`, to the path without them.
 pub fn redirect(request: &Request<Bytes>) -> Option<Response<Bytes>> {
     let path = request.uri().path();
     let clean = clean(path);

@@ -15,7 +15,7 @@ use crate::auth::Secret;
 use crate::rpc::call::{Client, Credentials};
 use crate::rpc::status::Status;
 
-/// The name and password hash of the user that a request proves: by a password, by a token, or else by its certificate.
+/// Authenticates an HTTP request by password, token, or else client certificate. Returns the user's name and password hash.
 pub(in crate::api) async fn identify<N: Log>(
     node: &Rc<N>,
     client: &Rc<Client>,
@@ -44,19 +44,19 @@ pub(in crate::api) async fn identify<N: Log>(
         auth.user(&caller.user).filter(|_| caller.revision == auth.revision()).map(proven)
     };
     let found = find();
-    // The token may be newer than this shard's state. A linearizable read brings the shard up to date.
+    // A new auth token may not have reached this shard yet, so check again after a linearizable read, which waits for it.
     let may_be_new = found.is_none() && credentials.token.is_some();
     Ok(if may_be_new && linearizable(node).await.is_ok() { find() } else { found })
 }
 
-/// Access of a token's user to information about the cluster, in ascending order.
+/// How much information about the cluster an HTTP caller may see, from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::api) enum Rank {
     /// The caller has no valid token, and sees only public information such as the metrics.
     Nobody,
-    /// The caller may see the members and alarms.
+    /// An authenticated user without the role `root`, who may see the members and alarms.
     User,
-    /// The caller may see everything. Everybody has this rank while authentication is disabled.
+    /// A caller with the role `root`, who may see all information. Every caller has this rank while authentication is disabled.
     Root,
 }
 
@@ -72,7 +72,7 @@ pub(in crate::api) async fn rank_of<N: Log>(node: &Rc<N>, request: &Request<Byte
         return Rank::Nobody;
     }
     let known = known_rank(&**node, request);
-    // A linearizable read brings new tokens to this shard. Without a leader, the read would only time out.
+    // An unknown token may be new, so check again after a linearizable read. Without a leader, that read would only time out.
     let may_be_new = known == Rank::Nobody && !node.is_leaderless();
     if may_be_new && linearizable(node).await.is_ok() {
         known_rank(&**node, request)

@@ -73,7 +73,7 @@ pub fn is_open_to_guests(limits: &Limits, view: &View) -> bool {
     limits.is_v2_open && has_only_v3_users(view)
 }
 
-/// The part of the API that a request is for.
+/// The group of v2 endpoints that a request is for: keys, users and roles, or the rest.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Part {
     Keys,

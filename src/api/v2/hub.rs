@@ -19,18 +19,18 @@ use super::json;
 
 /// Most events that are queued for one streaming watch.
 const EVENTS_PER_WATCH_MAX: usize = 100;
-/// Events that are read before other tasks run.
+/// Most v2 events that a shard delivers to its watches before it lets other tasks run.
 const EVENTS_PER_SLICE: usize = 256;
 
 /// The v2 watches of one shard, which wait for events.
 #[derive(Default)]
 pub struct Hub {
     watches: Slab<Watch>,
-    /// The watches of each path.
+    /// For each watched path: the ids of the watches on it.
     by_path: BTreeMap<String, BTreeSet<usize>>,
-    /// Index of the next event to read.
+    /// The v2 index of the next event to deliver to this shard's watches.
     next: u64,
-    /// Whether v3's authentication was enabled, its revision, and whether v2's was enabled, in the last view.
+    /// (v3 auth enabled, v3 auth revision, v2 auth enabled) at the last delivery of events. A change wakes all watches.
     auth: (bool, u64, bool),
 }
 
@@ -49,18 +49,18 @@ struct Watch {
 pub struct Tally {
     pub gets: AtomicU64,
     pub gets_failed: AtomicU64,
-    /// Requests that wait for events.
+    /// Number of v2 watches that are waiting for events now.
     pub waiters: AtomicU64,
     /// Watches that have waited for events since the member's start, including those that still wait.
     pub waits: AtomicU64,
 }
 
-/// Why a watch has to read the history.
+/// Why a v2 watch did not get some events through its queue, and has to look for them in the event history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Missed {
     /// The watch's queue was full when the event with this index arrived.
     Since(u64),
-    /// The history no longer had the events that the hub needed.
+    /// Events were evicted from the v2 history before this shard could deliver them to any watch.
     All,
 }
 
@@ -136,7 +136,7 @@ impl Hub {
         }
     }
 
-    /// Sends some of the new events. Returns whether there are more.
+    /// Queues a bounded number of new v2 events for their watches. Returns whether `view` has more events to deliver.
     pub(super) fn deliver(&mut self, view: &View) -> bool {
         let auth = (view.auth().is_enabled(), view.auth().revision(), view.v2_auth_enabled());
         if std::mem::replace(&mut self.auth, auth) != auth {

@@ -89,7 +89,7 @@ fn node(text: &mut String, node: &Node) {
     text.push('}');
 }
 
-/// Whether a byte is never escaped.
+/// Whether a byte is printable ASCII that needs no escape in a JSON string.
 fn is_plain(byte: &u8) -> bool {
     matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\' | b'<' | b'>' | b'&')
 }

@@ -105,7 +105,7 @@ async fn read<N: Log>(
     Ok(response)
 }
 
-/// Reads a node in slices, and returns it with its size. The shard does other work between the slices.
+/// Reads a v2 key or directory in steps, between which the shard does other work. Returns the result and its size in bytes.
 async fn list<N: Tasks>(
     node: &Rc<N>,
     published: &Published,

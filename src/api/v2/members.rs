@@ -41,7 +41,7 @@ pub(super) async fn serve<N: Log>(
     let outcome = match *method {
         Method::GET => get(&**node, rest),
         Method::POST => add(node, request, admission).await,
-        // Without a member id, etcd's router rejects these methods.
+        // As in etcd's router, DELETE and PUT get status 405 if the path has no member id.
         Method::DELETE | Method::PUT if ["", "/"].contains(&rest) => {
             Ok(responses::text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n"))
         }

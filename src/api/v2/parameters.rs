@@ -11,9 +11,9 @@ use super::form::Form;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Parameters {
     pub value: Bytes,
-    /// The value that the key must have. Empty: any.
+    /// `prevValue`: the write succeeds only if the key has this value. Empty means no such condition.
     pub prev_value: Bytes,
-    /// The index that the key must have. 0: any.
+    /// `prevIndex`: the write succeeds only if the key was last modified at this index. 0 means no such condition.
     pub prev_index: u64,
     /// The index at which a watch begins. 0: from now on.
     pub wait_index: u64,
@@ -74,7 +74,7 @@ impl Parameters {
         Ok(read)
     }
 
-    /// Whether a write compares the old value or its index.
+    /// Whether the request has a `prevValue` or `prevIndex` condition.
     pub(super) fn compares(&self) -> bool {
         self.prev_index > 0 || !self.prev_value.is_empty()
     }
@@ -120,7 +120,7 @@ fn optional_flag(form: &Form, name: &str) -> Result<Option<bool>, Error> {
     boolean(text).map(Some).ok_or_else(error)
 }
 
-/// Go's `ParseBool`.
+/// Parses a boolean as Go's `strconv.ParseBool` does. `None` if the text is invalid.
 fn boolean(text: &[u8]) -> Option<bool> {
     values::boolean(std::str::from_utf8(text).ok()?).ok()
 }

@@ -41,5 +41,5 @@ pub(super) fn finish(cluster: ClusterId, outcome: Outcome) -> Response<Bytes> {
     response
 }
 
-/// The text for a caller without the permission.
+/// Error text of a v2 request whose caller lacks the required permission.
 pub(super) const INSUFFICIENT: &str = "Insufficient credentials";

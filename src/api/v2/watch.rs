@@ -18,10 +18,10 @@ use super::json;
 use crate::api::node::{State, Tasks, Watching};
 use crate::rpc::body::Pieces;
 
-/// Events of the history that are read before other tasks run.
+/// Most events of the v2 history that a watch searches before it yields to other tasks.
 const EVENTS_PER_SLICE: usize = 1024;
 
-/// Sends some of the new events to this shard's watches. Returns whether there are more.
+/// Sends a limited number of new v2 events to this shard's watches. Returns true if events remain for another call.
 pub fn deliver_events<N: State>(node: &N) -> bool {
     let mut hub = node.state().v2_watchers.borrow_mut();
     !hub.is_empty() && hub.deliver(&node.published().view)
@@ -32,7 +32,7 @@ pub(super) struct Watch<N: Tasks + Watching> {
     node: Rc<N>,
     interest: Interest,
     is_stream: bool,
-    /// Index of the next event.
+    /// The v2 index from which this watch looks for its next event.
     next: u64,
     /// The watch's id in the shard's `Hub`, while it is registered there for new events.
     place: Option<usize>,
@@ -97,7 +97,7 @@ impl<N: Tasks + Watching> Watch<N> {
         }
     }
 
-    /// Reads the next event from the history. `None` if the watch has to wait for it.
+    /// Searches the v2 history for this watch's next event, and returns its index and JSON. `None` if it has not happened yet.
     fn seek(&mut self, context: &Context<'_>) -> Poll<Result<Option<(u64, Bytes)>, Error>> {
         let published = self.node.published();
         let view = &published.view;
@@ -145,7 +145,7 @@ impl<N: Tasks + Watching> Watch<N> {
                 None => match std::task::ready!(self.seek(context)) {
                     Ok(Some(found)) => found,
                     Ok(None) => continue,
-                    // The history has lost the event. The HTTP status is already sent, so the body just ends.
+                    // The v2 history no longer has the watch's next index. The HTTP status is already sent, so just end the body.
                     Err(_) => return self.end(),
                 },
             };

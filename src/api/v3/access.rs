@@ -27,27 +27,27 @@ use crate::rpc::method::Method;
 use crate::rpc::reply::{Event, Proven, Reply};
 use crate::rpc::status::{Code, Status};
 
-/// Bytes of a user's name that are logged.
+/// A user's name is cut to this many bytes in the log line about a rejected request.
 const LOGGED_NAME_BYTES: usize = 64;
 
-/// The user that a method needs while authentication is enabled.
+/// The credentials that a gRPC method requires of its caller while authentication is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Need {
     /// The method needs no user, and the credentials are not read.
     Nobody,
-    /// The credentials are checked only in the inner calls that a lock or an election makes for its caller.
+    /// For lock and election methods: credentials are checked only in the calls that these make on the caller's behalf.
     CheckedLater,
-    /// Any user or none, but credentials must be valid. The service checks permissions.
+    /// The method admits anonymous callers, but rejects invalid credentials. Its service checks the permissions.
     Anybody,
-    /// Any user or none. The service checks credentials and permissions for each request of the stream.
+    /// The stream admits any caller. Its service checks credentials and permissions for each request on the stream.
     AnybodyEachTime,
     /// The method needs an authenticated user, with any roles.
     User,
-    /// A user with the role `root`.
+    /// The method needs a user with the role `root`.
     Root,
 }
 
-/// The user that a request needs, by etcd's rules.
+/// The credentials that a request requires while authentication is enabled, by etcd's rules.
 fn need(method: Method, message: &Bytes) -> Need {
     match method {
         Method::Authenticate
@@ -127,7 +127,7 @@ pub(super) fn admit<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     }
     let waiting = Rc::clone(node);
     node.spawn(async move {
-        // The token may be new. The log shard sends new tokens before it answers a linearizable read, so check again after one.
+        // The unknown token may be new. Check again after a linearizable read: new tokens reach this shard before that ends.
         if let Err(unavailable) = linearizable(&waiting).await {
             return call.reply.fail(unavailable.into());
         }
@@ -206,7 +206,7 @@ pub(in crate::api) fn identify<N: Tasks>(
     caller(prove(node, auth, credentials, true), auth)
 }
 
-/// Adds the user to a reply, and logs rejected requests.
+/// Wraps a call's reply handle, so that it carries the authenticated user and logs requests that are denied.
 struct Identified<N> {
     node: Rc<N>,
     method: Method,

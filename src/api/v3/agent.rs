@@ -37,7 +37,7 @@ const REMOVAL_PAUSE: Duration = Duration::from_secs(1);
 pub(super) struct Routes<N> {
     /// Starts a call with all checks of a client's call.
     pub(super) dispatch: fn(&Rc<N>, Call),
-    /// Starts a call without a check of the credentials.
+    /// Passes a call to its service without checking the credentials, so that cleanup works with an expired token.
     pub(super) serve: fn(&Rc<N>, Call),
 }
 
@@ -79,8 +79,8 @@ impl<N: Node> Agent<N> {
         Watching(answers)
     }
 
-    /// Makes a request that removes a key or a lease of an earlier call, also if the caller's token has expired.
-    /// Retries while the cluster is unavailable, and after changes of users or roles.
+    /// Removes a key or a lease that a lock or election call has left, even if the client's token has expired. Retries while the
+    /// cluster is unavailable, and after changes of users or roles.
     pub(super) async fn remove(&self, method: Method, request: &impl Message) {
         let is_passing = |status: &Status| {
             status.code == Code::Unavailable || *status == Rejected::AuthOldRevision.into()
@@ -101,7 +101,7 @@ impl<N: Node> Agent<N> {
         }
     }
 
-    /// Runs `work` until the caller has gone, or the member stops.
+    /// Runs `work`, but ends with an error as soon as the client cancels its call or the member stops.
     pub(super) async fn unless_over<T>(
         &self,
         reply: &dyn Reply,
@@ -140,7 +140,7 @@ fn without_code(status: Status) -> Status {
 pub(super) struct Watching(Answers);
 
 impl Watching {
-    /// The next response. `None` if the events that it needs were compacted.
+    /// The watch's next response. `None` if the watch was cancelled because its revision is compacted.
     pub(super) async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         let response: WatchResponse = decode(&self.0.next().await.map_err(without_code)?)?;
         match response {
@@ -156,7 +156,7 @@ impl Watching {
 /// An in-memory channel for one inner call that a lock or an election makes to another service.
 #[derive(Default)]
 struct Pipe {
-    /// The only request of a streaming call, until the service takes it.
+    /// The request that creates a watch, until the Watch service reads it. `None` for unary calls.
     request: Option<Bytes>,
     /// Responses of the called service that the calling lock or election has not read yet.
     messages: VecDeque<Bytes>,
@@ -219,7 +219,7 @@ impl Drop for Answers {
 /// The called service's end of a `Pipe`.
 struct Answering {
     pipe: Rc<RefCell<Pipe>>,
-    /// The user of an inner call that skips the check of the credentials. `None` for all other calls.
+    /// The already authenticated user for a call that cleans up after a lock or an election. `None` for all other calls.
     user: Option<Proven>,
     /// The id of the connection on which the client's lock or election call arrived.
     connection: u64,
@@ -233,7 +233,7 @@ impl Drop for Answering {
 
 impl Respond for Answering {
     fn under_way(&self) -> usize {
-        // Inner calls are made one at a time. Reporting 1 avoids a refusal for overload, which could leave a lock's key behind.
+        // A lock or election makes one call at a time. Reporting 1 avoids a refusal for overload, which could leak its key.
         1
     }
 

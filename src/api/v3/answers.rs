@@ -12,7 +12,7 @@ use crate::rpc::encoded::Encoded;
 use crate::rpc::reply::{Reply, Respond};
 use crate::rpc::status::CANCELLED;
 
-/// Sends the outcome of a proposal.
+/// Sends the outcome of an applied request to its client, with cluster id, member id and term in the response header.
 pub fn answer<N: State>(
     node: &N,
     published: &Published,

@@ -185,7 +185,7 @@ async fn hashed_user<N: Tasks>(
     Ok(request)
 }
 
-/// Hashes a changed password. As in etcd, a hash from the client is used if there is no `password`.
+/// Replaces the password in a `UserChangePassword` request by its hash. As in etcd, an empty one leaves the client's hash.
 async fn hashed_change<N: Tasks>(
     node: &Rc<N>,
     mut request: AuthUserChangePasswordRequest,
@@ -268,7 +268,7 @@ async fn login<N: Log>(
     }
 }
 
-/// Compares a password on another thread, unless the shard has verified it lately.
+/// Whether `password` matches the user's bcrypt hash. Compares on another thread, unless the shard has verified it lately.
 pub(in crate::api) async fn is_password<N: Tasks>(
     node: &Rc<N>,
     user: &User,

@@ -24,7 +24,7 @@ use crate::rpc::status::{Code, Status};
 
 /// Bytes reserved for each operation or compare of a transaction: its decoded form, its response, and spare list capacity.
 const REQUEST_ITEM_BYTES: usize = 512;
-/// A transaction with at most this many items reserves no memory.
+/// A transaction with at most this many operations and compares reserves nothing from the memory budget.
 const UNCOUNTED_ITEMS_MAX: usize = 16;
 
 // A transaction that is nested too deeply must have enough items to reach `count_txn`, which rejects it.
@@ -79,7 +79,7 @@ fn reserve(memory: &Arc<Memory>, items: usize) -> Result<Decoded, Status> {
     if items > items_max {
         return Err(too_many_items(items, items_max, "the member's --memory-limit"));
     }
-    // Small transactions may exceed the budget by half, so that large ones cannot starve them.
+    // Small transactions may exceed the memory budget by half, so that large ones cannot starve them.
     let spare = if items > LIGHT_REQUEST_ITEMS_MAX { 0 } else { memory.budget() / 2 };
     Decoded::reserve(memory, items * REQUEST_ITEM_BYTES, memory.budget().saturating_add(spare))
         .ok_or_else(|| Unavailable::TooManyRequests.into())
@@ -92,7 +92,7 @@ fn too_many_items(items: usize, items_max: usize, bound: &str) -> Status {
     Status::new(Code::ResourceExhausted, text)
 }
 
-/// Frees a transaction's reserved memory when its call ends.
+/// As a call's observer, a transaction's memory reservation is dropped, and so released, when the call ends.
 impl Observer for Decoded {
     fn ended(self, _: End<'_>) {}
 }
@@ -108,7 +108,7 @@ pub fn decode_proxied_txn(message: &Bytes) -> Result<TxnRequest, Status> {
 
 /// Whether a valid transaction would become an entry that some member cannot decode.
 pub(super) fn is_too_deep_for_cluster<N: State>(node: &N, message: &Bytes) -> bool {
-    // Skip short messages at once: each level of nested transactions takes four bytes or more.
+    // A short message cannot be nested too deeply: each level of transactions takes four bytes or more.
     message.len() >= 4 * txn::DEEP
         && !node.published().view.members().version().has(Feature::DeepTransactions)
         && Census::of_request(message).is_some_and(|census| census.depth >= txn::DEEP)

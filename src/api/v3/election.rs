@@ -70,7 +70,7 @@ async fn campaign<N: Node>(
 ) -> Result<Encoded, Status> {
     let CampaignRequest { name, lease, value } = decode(message)?;
     let entry = QueueKey::create(agent, (&*name, lease, value.clone())).await?;
-    // As in etcd, an existing key of the lease gets the new value at once, even if it is not the first in the queue.
+    // As in etcd, a repeated campaign with the same lease updates the candidate's value at once, even before it is elected.
     if entry.value.as_ref().is_some_and(|former| *former != value)
         && let Err(status) = put(agent, &entry.key, entry.revision, entry.lease.id, value).await
     {
@@ -174,7 +174,7 @@ pub(super) fn observe<N: Node>(
     });
 }
 
-/// The leaders of an election, one after the other.
+/// The state of an `Observe` stream, which yields the successive leaders of an election.
 struct Leaders {
     prefix: Bytes,
     /// The watch on the leader's key (`true`), or on all keys of the election while there is no leader (`false`).
@@ -216,7 +216,7 @@ impl Leaders {
         }
     }
 
-    /// Reads the current leader.
+    /// Reads and reports the election's current leader. If there is none, starts a watch for the first candidate.
     async fn look<N: Node>(&mut self, agent: &Agent<N>) -> Result<(), Status> {
         let found: RangeResponse = agent.call(Method::Range, &first_in(&self.prefix)).await?;
         match found.kvs.into_iter().next() {
@@ -237,7 +237,7 @@ impl Leaders {
         Ok(())
     }
 
-    /// Reports a leader, and watches its key from then on.
+    /// Queues the election's leader for the `Observe` stream, and starts a watch on that leader's key.
     fn report_leader<N: Node>(&mut self, agent: &Agent<N>, leader: LeaderResponse) {
         let request = WatchCreateRequest {
             key: leader.kv.as_ref().map(|kv| kv.key.clone()).unwrap_or_default(),

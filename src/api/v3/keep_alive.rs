@@ -77,7 +77,7 @@ impl<N: Leader> KeepAlives<N> {
             let Some((response, answer)) = self.waiting.front_mut() else {
                 return if self.has_ended { Poll::Ready(Some(Status::OK)) } else { Poll::Pending };
             };
-            // Wait for the client first: a response that is taken from the leader's channel and cannot be sent would be lost.
+            // Wait until the client can take a response first: a TTL taken from the leader's channel and not sent would be lost.
             if ready!(self.stream.poll_ready(context)).is_err() {
                 return Poll::Ready(None);
             }

@@ -111,7 +111,7 @@ pub fn txn<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>
     }
 }
 
-/// A request encoded again with compressed values. `None` if the original bytes are to be used.
+/// Re-encodes the write request `message` with compressed values. `None` if it is to be proposed unchanged.
 fn compressed<N: State, M: Message>(
     node: &N,
     message: &Bytes,
@@ -169,7 +169,7 @@ pub fn range_stream<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<d
     }
 }
 
-/// Reads a range from the newest state.
+/// Serves a `Range` request from the store's newest published view.
 pub fn answer_range<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<dyn Reply>) {
     if reply.congested() {
         return answer_later(node, reply, |node, reply| answer_range(node, request, reply));
@@ -280,7 +280,8 @@ fn read_on_in_turn<N: Tasks>(
     });
 }
 
-/// Sends a large range in parts. Without `begun` the scan restarts, so that no key-values are held while the range is queued.
+/// Sends a large `Range` response in parts. `begun` is a started scan with its output. With `None` the scan starts over, so that
+/// the request holds no key-values while it is queued.
 fn read_in_parts<N: Tasks>(
     node: &Rc<N>,
     published: &Published,
@@ -300,7 +301,7 @@ fn read_in_parts<N: Tasks>(
     large::answer(node, (read, Origin::Read), header, reply, details);
 }
 
-/// Reads a streamed range from the newest state.
+/// Serves a `RangeStream` request from the store's newest published view.
 pub fn answer_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<dyn Reply>) {
     node.count_range();
     let published = node.published();

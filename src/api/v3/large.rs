@@ -65,8 +65,8 @@ impl Unsent {
     }
 }
 
-/// Measures the response, then sends it in parts. Fails if it is larger than [`limits::RESPONSE_BYTES_MAX`], or if there is no
-/// memory for its sorts. `details` are for the log of slow calls.
+/// Computes the size of the response to `read`, then sends it in parts. Fails if it exceeds [`limits::RESPONSE_BYTES_MAX`], or if
+/// the memory budget is too low, such as for sorting its keys. `details` are for the log of slow calls.
 pub(super) fn answer<N: Tasks>(
     node: &Rc<N>,
     (read, origin): (LargeRead, Origin),
@@ -148,7 +148,7 @@ async fn capacity<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Option<us
     is_open.or(is_stalled).await
 }
 
-/// Sends the response in parts, but not the final gRPC status. The returned message has bytes left if the client has gone.
+/// Sends `message` in parts, without the final gRPC status. Returns `message`, with unsent bytes if the client left or stalled.
 async fn send<N: Tasks>(
     node: &N,
     mut message: Message,

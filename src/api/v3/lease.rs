@@ -188,7 +188,8 @@ pub(super) async fn permit_list<N: Tasks>(
     Ok(())
 }
 
-/// Builds a response in slices, with other work between them. `slice` appends one, and returns the next position.
+/// Builds a long list response in slices, with other work between them. `slice` appends one, and returns where the list
+/// continues, or `None` at its end.
 async fn in_slices<N: Tasks, P: Send + 'static>(
     node: &N,
     reply: &dyn Reply,
@@ -227,7 +228,7 @@ async fn in_slices<N: Tasks, P: Send + 'static>(
     response
 }
 
-/// Interval at which a waiting large response checks whether it may begin.
+/// Polling interval of a large response that waits while its connection is congested, or its shard builds too many others.
 const LARGE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The reason to stop encoding a large response, if there is one.

@@ -173,7 +173,7 @@ fn is_allowed_on_learner(method: Method, message: &bytes::Bytes) -> bool {
     }
 }
 
-/// Continues a linearizable read after its index is applied, or fails it.
+/// Serves a linearizable read once its read index is applied, or fails it with the error in `outcome`.
 pub fn resume<N: Upkeep>(node: &Rc<N>, read: Read, outcome: Result<(), Unavailable>) {
     match (read, outcome) {
         (Read::Wake(waiting), outcome) => {

@@ -36,7 +36,7 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// The lease with this id, or a new one if it is 0.
+    /// The lease for a lock or election request: the one with `id`, or a newly granted one if `id` is 0.
     pub(super) async fn of<N: Node>(agent: &Agent<N>, id: i64) -> Result<Self, Status> {
         if id != 0 {
             return Ok(Self { id, is_new: false });
@@ -46,7 +46,7 @@ impl Lease {
         Ok(Self { id: granted.id, is_new: true })
     }
 
-    /// Revokes the lease if it is new, which removes its keys.
+    /// Revokes the lease if the server has granted it for this lock or election call. That also removes its keys.
     pub(super) async fn revoke_if_new<N: Node>(self, agent: &Agent<N>) {
         if self.is_new {
             agent.remove(Method::LeaseRevoke, &LeaseRevokeRequest { id: self.id }).await;
@@ -62,13 +62,13 @@ pub(super) struct QueueKey {
     pub(super) lease: Lease,
     /// The `create_revision` of the caller's key, which is its position in the queue.
     pub(super) revision: i64,
-    /// The header of the response to the request that created or found the key.
+    /// The response header of the request that created the caller's key in the queue, or found it there.
     pub(super) entered: Option<ResponseHeader>,
     /// The header of the last response that showed the caller's key to exist.
     pub(super) header: Option<ResponseHeader>,
     /// Value that the key had before this call. `None` if the call has created it.
     pub(super) value: Option<Bytes>,
-    /// The key was the oldest one when the call entered the queue.
+    /// Whether the caller's key was already the oldest of the lock's or election's queue when this call entered it.
     is_first: bool,
 }
 
@@ -104,7 +104,7 @@ impl QueueKey {
         if !reply.cancelled() {
             return Ok(Some(self));
         }
-        // The caller has gone, so its key is removed, unless the key was first in the queue before this call.
+        // The call was cancelled: remove its key, unless that key already held the lock or led the election before this call.
         if !self.is_first || self.value.is_none() {
             self.leave(agent).await;
         }
@@ -178,7 +178,7 @@ impl QueueKey {
     }
 }
 
-/// Waits until a key is deleted, at `from` or later.
+/// Watches `key` until it is deleted at revision `from` or later, or until the watch ends.
 async fn wait_for_deletion<N: Node>(agent: &Agent<N>, key: Bytes, from: i64) -> Result<(), Status> {
     let mut watching = agent.watch(WatchCreateRequest {
         key,
@@ -199,7 +199,7 @@ pub(super) fn prefix_of(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
-/// A request that reads the oldest key of a queue.
+/// A request for the oldest key under `prefix`: that of the lock's holder or the election's leader.
 pub(super) fn first_in(prefix: &Bytes) -> RangeRequest {
     RangeRequest {
         key: prefix.clone(),

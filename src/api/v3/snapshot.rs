@@ -107,7 +107,7 @@ async fn send<N: Tasks>(
     Ok(Status::OK)
 }
 
-/// Waits until the client has read the previous piece. Returns a status if the call must end.
+/// Waits until the client can take more of the snapshot. Returns a final status if the client stalls or the server stops.
 async fn wait_for_capacity<N: Tasks>(
     node: &N,
     stream: &mut dyn ReplyStream,
@@ -124,7 +124,7 @@ async fn wait_for_capacity<N: Tasks>(
     is_ready.or(is_stopping).or(is_stalled).await
 }
 
-/// The next piece as a `SnapshotResponse`. The blob is written in place, and never copied.
+/// Encodes the snapshot's next chunk as a `SnapshotResponse`, without copying its `blob`. `None` after the last chunk.
 fn next_message(export: &mut Export) -> Option<Encoded> {
     let blob_bytes = export.next_bytes()?;
     let mut message = Encoded::with_capacity(HEAD_BYTES + blob_bytes);

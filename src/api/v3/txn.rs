@@ -120,7 +120,7 @@ fn answer_draft<N: Tasks>(
     mut reply: Box<dyn Reply>,
     details: impl Fn() -> Details + 'static,
 ) {
-    // On a congested connection, read nothing yet: a large response waits for the client without key-values in memory.
+    // If the client lags in reading responses, fetch no key-values from the store yet, so that they do not wait in memory.
     let work = if reply.congested() { 0 } else { RANGE_SLICE_BYTES };
     let complete = move || (draft.complete(&view, work), view);
     read_then(node, complete, move |node, (response, view)| {
@@ -149,7 +149,7 @@ fn answer_draft<N: Tasks>(
     });
 }
 
-/// Calls `then` with the result of `read`: at once, unless reads may wait for the disk.
+/// Runs the store read `read`, and passes its result to `then`. If reads may wait for the disk, `read` runs on another thread.
 fn read_then<N: Tasks, T: Send + 'static>(
     node: &Rc<N>,
     read: impl FnOnce() -> T + Send + 'static,

@@ -11,10 +11,10 @@ use urd_base::version::Feature;
 use crate::api::node::{Leader, Tasks};
 use crate::rpc::status::{Code, Status};
 
-/// Time between two checks of the cluster version.
+/// Interval at which a request that needs a newer cluster version checks whether the version was raised.
 const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How often a request that needs a newer cluster version checks the version before it fails.
+/// Number of times that a request that needs a newer cluster version checks for it before failing.
 const VERSION_CHECKS: u32 = 100;
 
 /// Waits for a reason to end a stream, and returns its status: a lost leader if `needs_leader`, or an aborted migration.

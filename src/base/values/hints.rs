@@ -7,7 +7,7 @@ use crate::url::Url;
 
 const SECOND: i64 = 1_000_000_000;
 
-/// Go's units of time, longer names for them, and further units. In nanoseconds.
+/// The units of time that a mistyped duration may have: each unit's spellings, and its length in nanoseconds.
 const TIMES: &[(&[&str], i64)] = &[
     (&["ns", "nanosecond", "nanoseconds"], 1),
     (&["us", "µs", "μs", "usec", "microsecond", "microseconds"], 1_000),

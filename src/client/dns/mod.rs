@@ -34,11 +34,11 @@ impl fmt::Display for Server {
     }
 }
 
-/// A name without usable SRV records.
+/// A DNS name whose SRV lookup found no server, with the reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{name}: {reason}")]
 pub struct Missing {
-    /// The name of the records.
+    /// The DNS name that was looked up, such as `_etcd-server._tcp.example.com`.
     pub name: String,
     /// The error of the lookup, or that there are no records.
     pub reason: String,
@@ -60,7 +60,7 @@ impl Found {
     }
 }
 
-/// A server with its sort keys.
+/// A server from an SRV record, with the priority and the weighted random number that order it among the other servers.
 struct Ranked {
     priority: u16,
     /// A random sort key among records of one priority. A record with a higher weight more often gets a high one.

@@ -28,7 +28,7 @@ pub struct Timeouts {
     pub response: Duration,
 }
 
-/// Bounds for a request to a server whose response never ends.
+/// Limits on an HTTP request's total time and response size, in case the server never ends its response.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// Time from the lookup of the host to the end of the response.
@@ -80,7 +80,7 @@ struct Worker {
     connector: Connector,
     timeouts: Timeouts,
     limits: Limits,
-    /// The connection of the last request, if that succeeded. A server that refuses an upload may not read its body.
+    /// The connection kept for reuse. Only kept after a success: a server that refuses an upload may leave its body unread.
     idle: Option<Session<Stream<Socket>>>,
 }
 

@@ -25,7 +25,7 @@ impl HttpRequest {
         HttpRequest { method, path: path.to_owned(), headers: Vec::new(), body: Bytes::new() }
     }
 
-    /// The bytes for [`Session::send`]. Fails if the path or a header has a character that would end it.
+    /// Encodes the request as HTTP/1.1. Fails if the path is not percent-encoded, or if a header's value has a line break.
     pub fn encode(&self, host: &str) -> io::Result<Vec<u8>> {
         let length = self.body.len().to_string();
         let headers = [("Host", host)]

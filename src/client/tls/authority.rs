@@ -175,7 +175,7 @@ pub fn self_signed(hosts: &[&str], years: u32) -> Result<Issued, AuthorityError>
     Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem(), serial })
 }
 
-/// 127 random bits, as a positive number.
+/// A random serial number for a certificate: a positive integer of 16 bytes.
 fn random_serial() -> Result<Vec<u8>, AuthorityError> {
     let mut serial = [0; 16];
     rustix::rand::getrandom(&mut serial, rustix::rand::GetRandomFlags::empty())

@@ -55,7 +55,7 @@ struct Search<'a> {
     /// Issuers tried and names compared so far, up to [`ISSUERS_MAX`] and [`COMPARISONS_MAX`].
     issuers: usize,
     comparisons: usize,
-    /// Why the first chain with valid signatures was refused.
+    /// Why the first certificate chain with valid signatures was refused. Reported if the search finds no valid chain.
     hint: Option<Violation>,
 }
 

@@ -11,7 +11,7 @@ use x509_parser::prelude::GeneralName;
 
 use super::der;
 
-/// A subject alternative name, or the base of a constraint.
+/// A certificate's subject alternative name, or a name that a CA's name constraint permits or excludes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Name {
     Dns(String),

@@ -2,7 +2,7 @@
 
 use x509_parser::asn1_rs::{Any, Class, FromDer, Oid, Tag};
 
-/// The type of a value. `None` unless it is a universal type in the form that DER requires.
+/// The ASN.1 tag of `value`. `None` unless its class is universal, and it is primitive or constructed as DER requires.
 pub(super) fn kind(value: &Any<'_>) -> Option<Tag> {
     let is_constructed = matches!(value.tag(), Tag::Sequence | Tag::Set);
     let is_plain =
@@ -10,7 +10,7 @@ pub(super) fn kind(value: &Any<'_>) -> Option<Tag> {
     is_plain.then(|| value.tag())
 }
 
-/// The values that follow each other in `bytes`, each with its whole encoding. `None` if one is invalid.
+/// Parses consecutive DER values, and returns each with its raw bytes, header included. `None` if one is invalid.
 pub(super) fn encoded_values(mut bytes: &[u8]) -> Option<Vec<(Any<'_>, &[u8])>> {
     let mut found = Vec::new();
     while !bytes.is_empty() {
@@ -37,7 +37,7 @@ pub(super) fn elements<'a>(value: &Any<'a>) -> Option<Vec<Any<'a>>> {
     (kind(value)? == Tag::Sequence).then(|| values(value.data))?
 }
 
-/// The encoded numbers of a value that must be an object identifier.
+/// The content bytes of an ASN.1 object identifier. `None` if `value` has another type or is empty.
 pub(super) fn identifier<'a>(value: &Any<'a>) -> Option<&'a [u8]> {
     (kind(value)? == Tag::Oid && !value.data.is_empty()).then_some(value.data)
 }

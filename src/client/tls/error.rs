@@ -37,12 +37,12 @@ impl Role {
 pub enum Error {
     #[error("cannot use the {} {}: {cause}", role.text(), path.display())]
     File { role: Role, path: PathBuf, cause: Cause },
-    /// The settings contradict each other.
+    /// The TLS settings are invalid, or contradict each other.
     #[error("cannot set up TLS: {0}")]
     Setup(String),
 }
 
-/// The reason why a file cannot be used.
+/// Why a file with certificates, a private key or revocation lists cannot be used.
 #[derive(Debug, Error)]
 pub enum Cause {
     #[error("{error}{}", ownership::explain(path, error))]
@@ -74,7 +74,7 @@ pub enum Cause {
     UnreadableKey,
     #[error("the key does not match the certificate in {}", certificate.display())]
     OtherKey { certificate: PathBuf },
-    /// A changed file is refused because it has a [`Flaw`] that the loaded version does not have.
+    /// A TLS file is not reloaded, because its new content has a [`Flaw`] that the loaded version does not have.
     #[error(transparent)]
     Flawed(Flaw),
 }

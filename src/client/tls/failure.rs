@@ -116,7 +116,7 @@ fn incompatible(cause: &PeerIncompatible) -> String {
     }
 }
 
-/// The name of a variant as words: `NoCipherSuitesInCommon` becomes "no cipher suites in common".
+/// Turns the name of a `rustls` enum variant into words: `NoCipherSuitesInCommon` becomes "no cipher suites in common".
 fn words(variant: &dyn fmt::Debug) -> String {
     let mut words = String::new();
     let mut previous = 'A';

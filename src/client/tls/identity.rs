@@ -51,7 +51,7 @@ impl fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// Reads all files, with blocking I/O. Files with [flaws](Self::warnings) are used anyway.
+    /// Reads the TLS files that `settings` names, with blocking I/O. Files that cause [warnings](Self::warnings) are used anyway.
     pub fn load(settings: &Settings) -> Result<Arc<Self>, Error> {
         let loaded = ArcSwap::from_pointee(Loaded::read(settings)?);
         Ok(Arc::new(Self { settings: settings.clone(), loaded }))

@@ -10,11 +10,11 @@ use super::der;
 /// The encoded identifier of `anyPolicy`.
 const ANY: &[u8] = &[0x55, 0x1d, 0x20, 0];
 
-/// The policy extensions of one certificate. Each number counts the certificates that may follow before its constraint applies.
+/// A certificate's policy extensions. Each constraint is the number of certificates that may follow in a chain before it applies.
 #[derive(Debug, Default)]
 pub(super) struct Policies {
     asserted: BTreeSet<Vec<u8>>,
-    /// Pairs of the issuer's policy and the subject's.
+    /// The extension `policyMappings`: pairs of an issuer's policy OID and the subject's equivalent one.
     pub(super) mappings: Vec<(Vec<u8>, Vec<u8>)>,
     pub(super) require_explicit: Option<u32>,
     pub(super) inhibit_mapping: Option<u32>,
@@ -64,7 +64,7 @@ pub(super) fn are_valid<'a>(
     intermediates: impl Iterator<Item = (&'a Policies, bool)>,
     leaf: &'a Policies,
 ) -> bool {
-    // The counters `explicit_policy`, `policy_mapping` and `inhibit_anyPolicy` of RFC 5280, 6.1.2.
+    // Certificates left until a policy is required, mapping is forbidden, and `anyPolicy` is ignored (RFC 5280, 6.1.2).
     let (mut explicit, mut mapping, mut any) = (u32::MAX, u32::MAX, u32::MAX);
     let mut expected = BTreeSet::from([ANY]);
     let mut all_have_policies = true;

@@ -11,7 +11,7 @@ use x509_parser::signature_algorithm::RsaSsaPssParams;
 
 use super::der::dotted;
 
-/// The supported keys, for error texts.
+/// Advice for error messages, which lists the supported types of public keys.
 pub(super) const SUPPORTED_KEYS: &str =
     "use ECDSA with P-256, P-384 or P-521, Ed25519, or RSA with 2048 to 8192 bits";
 
@@ -36,7 +36,7 @@ pub(super) enum Hash {
     Sha512,
 }
 
-/// How a signature was made.
+/// A signature algorithm with its hash function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scheme {
     Pkcs1(Hash),
@@ -90,9 +90,9 @@ fn pss_hash(parameters: &Any<'_>) -> Option<Hash> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// An RSA key, with the bits of its modulus.
+    /// An RSA key, with the size of its modulus in bits.
     Rsa(usize),
-    /// An ECDSA key, with the bits of its NIST curve.
+    /// An ECDSA key, with the size of its NIST curve in bits.
     Ecdsa(usize),
     Ed25519,
     /// Any other key, with the identifier of its algorithm.
@@ -184,7 +184,7 @@ impl PublicKey {
     }
 }
 
-/// The length of a big-endian number without its leading zeros.
+/// The bit length of a big-endian number, without leading zeros.
 fn bits(number: &[u8]) -> usize {
     let mut bytes = number.iter().skip_while(|byte| **byte == 0);
     let first = bytes.next().map_or(0, |byte| 8 - byte.leading_zeros() as usize);

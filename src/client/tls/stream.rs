@@ -49,9 +49,9 @@ pub enum Stream<S> {
 pub struct Encrypted<S> {
     stream: S,
     pub(super) tls: Connection,
-    /// Received records for which `rustls` had no space yet.
+    /// Encrypted bytes that were read from the socket, but do not fit into the buffers of `rustls` yet.
     undecrypted: Vec<u8>,
-    /// Whether a client's first byte is still to come.
+    /// True on the server side until the client's first byte arrives, which shows whether the client uses TLS.
     is_new: bool,
     /// The part of a `ClientHello` that has arrived, while one is expected.
     hello: Option<Vec<u8>>,
@@ -159,7 +159,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         }
     }
 
-    /// Receives once and decrypts the bytes. Returns the number of encrypted bytes, 0 at the end.
+    /// Reads from the socket once and decrypts the bytes. Returns the number of bytes read, 0 at the end of the stream.
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let received = RECEIVED.with_borrow_mut(|buffer| {
             let received = ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
@@ -175,7 +175,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
             }
             Poll::Ready(Ok(received))
         });
-        // Send alerts and other messages of TLS at once.
+        // If `rustls` has queued an alert or another TLS message, send it now instead of with the next write.
         if self.tls.wants_write()
             && let Poll::Ready(Err(error)) = self.poll_send(context)
         {
@@ -219,7 +219,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         }
     }
 
-    /// Sends encrypted bytes until there are none.
+    /// Writes all TLS records that `rustls` has queued to the socket.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.tls.wants_write() {
             let mut socket = Socket { stream: &mut self.stream, context };

@@ -21,10 +21,10 @@ use super::rules::Rules;
 use super::signature::HANDSHAKE_SCHEMES;
 use super::{chain, pem, server_name};
 
-/// The certificates of a CA file.
+/// The trusted CA certificates against which the other side's chain is verified.
 pub(super) type Trusted = Arc<[Certificate]>;
 
-/// The methods that check the handshake's signature, for both verifiers.
+/// Defines rustls' methods that verify a TLS handshake's signature, for the verifiers of both client and server certificates.
 macro_rules! check_signatures {
     () => {
         fn verify_tls12_signature(

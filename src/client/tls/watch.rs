@@ -96,11 +96,11 @@ impl Watched {
         self.warned = warnings;
     }
 
-    /// Reloads the files if they have changed. Returns whether the identity is still in use.
+    /// Reloads the TLS files if they have changed. Returns false once their `Identity` was dropped and needs no more checks.
     pub(super) fn check(&mut self) -> bool {
         let Some(identity) = self.identity.upgrade() else { return false };
         self.warn(&identity);
-        // Read the stamps before the files' content, so that the next check detects a change in between.
+        // Read the TLS files' metadata before their content, so that the next check detects a change in between.
         let stamps = stamps(&identity);
         let is_due = self.retry_at.take_if(|time| Time::now() >= *time).is_some();
         let failed = self.failed.take();

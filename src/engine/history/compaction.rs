@@ -77,7 +77,7 @@ impl Compaction {
         Ok(compacted)
     }
 
-    /// The revision up to which this job compacts: the target, or an earlier one if there are too many changes.
+    /// The revision up to which this job compacts: the requested one, or an earlier one after about `CHANGES_MAX` changes.
     fn end(&self) -> Checked<u64> {
         let (first, index) =
             self.history.locate(ChangeId::first_of(self.history.compacted_before))?;

@@ -91,7 +91,7 @@ impl History {
         Self { sealed: Arc::new(parts), kept, kept_bytes, compacted_before, ..Self::default() }
     }
 
-    /// A copy for readers that shares the segments. Call [`History::seal`] first.
+    /// A copy of the history for readers, which shares the segments' memory. Call [`History::seal`] first.
     pub(crate) fn share(&self) -> Self {
         assert!(self.pending.data.is_empty(), "invariant: pending records are sealed first");
         let (sealed, young) = (Arc::clone(&self.sealed), self.young.clone());
@@ -121,7 +121,7 @@ impl History {
         pending.or_else(|| self.parts().next_back().map(|part| part.segment.last))
     }
 
-    /// Appends a change, and returns the bytes that its record takes in memory.
+    /// Appends a put or a deletion to the history, and returns the bytes that its record takes in memory.
     #[inline]
     pub(crate) fn push(&mut self, change: &Change<'_>) -> u64 {
         let id = change.id;
@@ -176,7 +176,7 @@ impl History {
         }
     }
 
-    /// Puts a new segment in the place of adjacent ones.
+    /// Replaces the adjacent segments `inputs` by `new`, which must have all their records that are not compacted.
     pub(crate) fn replace(&mut self, inputs: &[Part], new: Segment) {
         let first = self.sealed.partition_point(|part| part.first < inputs[0].first);
         let new = Part::new(new);
@@ -189,7 +189,7 @@ impl History {
         assert!(old.zip(inputs).all(is_same), "invariant: one job at a time changes a segment");
     }
 
-    /// The records of segment `number`, the segment, and its last id. The write buffer counts as one more segment.
+    /// Looks up segment `number`: (records, segment, last change id). The write buffer comes last, with `None` as its segment.
     #[inline]
     fn get(&self, number: usize) -> Option<(Records<'_>, Option<&Part>, ChangeId)> {
         let young = number.wrapping_sub(self.sealed.len());
@@ -202,7 +202,7 @@ impl History {
         }
     }
 
-    /// The last segment that does not begin after `id`, or the first one.
+    /// The number of the segment that would have change `id`: the last one that begins at or before `id`, or else 0.
     #[inline]
     fn segment_of(&self, id: ChangeId) -> usize {
         let begun = |parts: &[Part]| parts.partition_point(|part| part.first <= id);
@@ -210,7 +210,7 @@ impl History {
         (begun(&self.sealed) + begun(&self.young) + usize::from(is_pending)).saturating_sub(1)
     }
 
-    /// Prefetches the directory slot of a record into the CPU's cache.
+    /// Prefetches into the CPU's cache the part of a segment's record directory where the search for change `id` begins.
     #[inline]
     pub(crate) fn load_slot(&self, id: ChangeId) {
         self.get(self.segment_of(id)).inspect(|(records, _, last)| records.load_slot(id, *last));

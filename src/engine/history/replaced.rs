@@ -4,31 +4,31 @@ use super::{Changes, History};
 use crate::change::ChangeId;
 use crate::damage::insist;
 
-/// Number of versions whose directory slots are prefetched together.
+/// Number of replaced versions that are looked up together, after their slots were prefetched into the CPU's cache.
 const BATCH: usize = 32;
 /// Bytes that reading a change takes from the caller's budget, in addition to the length of its value.
 const CHANGE_BYTES: usize = 128;
 
-/// The set of versions up to `versions_until` that changes up to `changes_until` have replaced or deleted. It takes a bit for
-/// each record, and belongs to one snapshot.
+/// The set of key versions up to revision `versions_until` that were overwritten or deleted up to revision `changes_until`. It
+/// takes a bit for each record of the history, and is valid for one snapshot only.
 #[derive(Debug)]
 pub struct Replaced {
     versions_until: u64,
     changes_until: u64,
-    /// The next change to read. `None` after the last one.
+    /// The change at which `collect` resumes its scan of the history. `None` once the scan is complete.
     next: Option<ChangeId>,
-    /// A bitmap for each segment, with a bit for each record. It is empty until a bit is set.
+    /// For each history segment, a bitmap of the records that later changes have replaced. Empty until one of its bits is set.
     segments: Vec<Vec<u64>>,
 }
 
 impl Replaced {
-    /// An empty set, which `collect` fills. `changes_until` must not be before the compacted revision.
+    /// An empty set of replaced key versions, which `collect` fills. `changes_until` must not be before the compacted revision.
     pub fn new(versions_until: u64, changes_until: u64) -> Self {
         let next = Some(ChangeId::default());
         Self { versions_until, changes_until, next, segments: Vec::new() }
     }
 
-    /// Collects replaced versions until `budget` bytes are spent. Returns true once all changes are read.
+    /// Scans `history` for overwritten or deleted key versions until `budget` bytes are spent. Returns true at the scan's end.
     pub(crate) fn collect(&mut self, history: &History, budget: &mut usize) -> bool {
         let Some(next) = self.next.take() else { return true };
         // Skip the compacted revisions: the versions that their changes replaced are already removed.
@@ -65,7 +65,7 @@ impl Replaced {
         bits[index / 64] |= 1 << (index % 64);
     }
 
-    /// Skips the next change if it is a replaced version. Call [`Changes::peek`] first.
+    /// Skips the next of `changes` and returns true if a later change has replaced its version. Call [`Changes::peek`] first.
     #[inline]
     pub fn skip(&self, changes: &mut Changes<'_>) -> bool {
         assert!(self.next.is_none(), "invariant: all versions are collected");

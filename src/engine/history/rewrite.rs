@@ -13,7 +13,7 @@ pub(crate) struct Rewrite {
     pub(crate) inputs: Vec<Part>,
     /// The next record to copy: the index of its segment in `inputs`, and its index in that segment.
     next: (usize, usize),
-    /// The end offset of the last record that was read from the current input.
+    /// The end offset of the last record copied from the current input segment. Read-ahead continues from there.
     read: usize,
     slots: Slots,
 }
@@ -34,7 +34,7 @@ impl Rewrite {
         fit.count().max(1).min(parts.len())
     }
 
-    /// Appends about `bytes` to `out`. True if the segment is complete.
+    /// Appends about `bytes` more bytes of the rewritten history segment to `out`. True once that segment is complete.
     pub(crate) fn step(&mut self, bytes: usize, out: &mut Vec<u8>) -> Checked<bool> {
         let end = out.len().saturating_add(bytes);
         while let Some(part) = self.inputs.get(self.next.0) {
@@ -44,7 +44,7 @@ impl Rewrite {
                     self.next.1 = index;
                     return Ok(false);
                 }
-                // Read ahead across the dead records: the disk reads them faster than it seeks.
+                // Read ahead even across dead records, which are not copied: a sequential read is faster than a seek.
                 let until = records.range(index)?.end;
                 part.segment.blob.read_ahead(std::mem::replace(&mut self.read, until), until);
                 let (change, record) = records.read(index)?;

@@ -28,7 +28,7 @@ pub struct Change<'a> {
     pub is_live: bool,
     /// The version that this change replaces or deletes. A compaction may have removed that version.
     pub previous: Option<ChangeId>,
-    /// The short metadata of a version. Unlike the value, it is stored in the index as well as in the history.
+    /// The short metadata of this version of the key. Unlike the value, it is stored in the index as well as in the history.
     pub head: &'a [u8],
     pub value: &'a [u8],
 }
@@ -149,7 +149,7 @@ impl<'a> Records<'a> {
         load_ahead(self.data.get(range).unwrap_or_default(), 8);
     }
 
-    /// Prefetches the slot at which a search for `id` begins.
+    /// Prefetches into the CPU's cache the part of the segment's directory where a search for change `id` begins.
     #[inline]
     pub(crate) fn load_slot(&self, id: ChangeId, last: ChangeId) {
         let guess = id.revision.saturating_sub(self.base) as f64 * self.density(last);
@@ -167,7 +167,7 @@ impl<'a> Records<'a> {
         self.file.inspect(|file| file.request(range));
     }
 
-    /// The number of records before `id`. Revisions are spread evenly in most segments, so the first probes are estimates.
+    /// Counts the segment's records before change `id`. The first probes interpolate, since revisions are mostly spread evenly.
     #[inline]
     pub(crate) fn before(&self, id: ChangeId, last: ChangeId) -> Checked<usize> {
         if id > last || id.revision < self.base {
@@ -219,7 +219,7 @@ impl Segment {
         Ok(segment)
     }
 
-    /// The byte ranges that determine a record's id: its slot, and the footer.
+    /// The segment's byte ranges from which the id of record `index` is computed: its directory slot, and the footer.
     pub(crate) fn places_of_id(&self, index: usize) -> impl Iterator<Item = Range<usize>> {
         let footer = self.blob.len() - FOOTER_BYTES;
         let slot = footer - (self.count - index) * SLOT_BYTES;
@@ -279,7 +279,7 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
-    /// Appends a change, and returns the length of its record.
+    /// Encodes a change into the history's write buffer, and returns the encoded length in bytes.
     #[inline]
     pub(crate) fn push(&mut self, change: &Change<'_>) -> usize {
         let begin = self.data.len();

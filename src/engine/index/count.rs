@@ -7,9 +7,9 @@ use crate::run::{Run, Sum};
 /// The progress of a resumable count of keys. All its steps must read the same snapshot.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Count {
-    /// Number of index runs that are completely counted.
+    /// Number of index runs whose keys are already in the sum. A paused count resumes at the next run.
     runs: usize,
-    /// The offset up to which the current index run is counted.
+    /// The offset in the current index run at which a paused count of keys resumes.
     done: u64,
     sum: i64,
 }
@@ -41,7 +41,7 @@ impl Index {
         Some(sum.sum.try_into().expect("invariant: a key is deleted only while it is live"))
     }
 
-    /// The number of keys that are live now.
+    /// The number of keys in `from..to` that exist after the newest change. A `to` of `None` means no upper bound.
     pub(crate) fn count(&self, from: &[u8], to: Option<&[u8]>) -> u64 {
         let count =
             self.count_some(&mut Count::default(), (from, to), ChangeId::MAX, &mut { usize::MAX });

@@ -10,10 +10,10 @@ use crate::change::ChangeId;
 use crate::run::filter::Hash;
 use crate::run::{Entry, Residence, Run, descend, newest_entries};
 
-/// A cache of look-ups that were made in advance: the newest index entry of each key at that time.
+/// The newest index entries of some keys, looked up in advance so that the writer has to search only newer changes.
 pub struct Found {
     pub(super) lineage: Arc<()>,
-    /// At the time of the look-ups, the runs had all changes before this revision.
+    /// The cached look-ups cover all changes before this revision. Later changes must still be searched in the index.
     pub(super) since: u64,
     hashes: Vec<Hash>,
     keys: Vec<Key>,
@@ -24,7 +24,7 @@ pub struct Found {
 struct Key {
     key: Range<usize>,
     end: usize,
-    /// The entry's id, `is_live` and `was_live`.
+    /// The change id, `is_live` and `was_live` of the key's newest index entry. `None` if the index lacks the key.
     entry: Option<(ChangeId, bool, bool)>,
 }
 
@@ -45,7 +45,7 @@ impl Found {
         (own == key).then(|| found.entry.map(entry))
     }
 
-    /// Looks up some dozens of keys in the runs of the index that `lineage` identifies.
+    /// Looks up some dozens of keys in an index's sorted `runs`, and caches the results. `lineage` identifies that index.
     pub(super) fn new<'a>(
         runs: &[Arc<Run>],
         lineage: &Arc<()>,

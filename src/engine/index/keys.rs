@@ -15,8 +15,8 @@ pub enum Direction {
     Descending,
 }
 
-/// Yields each key that has an entry in any run, with its newest entry up to a change. Keys whose entry is a deletion or missing
-/// are yielded too, so that the work of one step is bounded.
+/// Iterates over the keys of all index runs in order, each with its newest entry as of the change `until`. Keys that were deleted
+/// or not yet created then are yielded too, so that the work of each `next` is bounded.
 pub struct Keys<'a> {
     index: &'a Index,
     until: ChangeId,
@@ -25,7 +25,7 @@ pub struct Keys<'a> {
     cursors: Vec<RunCursor<'a>>,
     /// Key and index of each cursor that is not at its end, in reverse order: the next cursor to read is the last.
     order: Vec<(&'a [u8], usize)>,
-    /// The run that the last yielded key came from.
+    /// The index run in which this iterator found the key that it yielded last.
     last_run: Option<&'a Run>,
 }
 
@@ -45,7 +45,7 @@ impl<'a> Keys<'a> {
         keys
     }
 
-    /// Iterates in descending order from the last key before `end`, or from the last key of all.
+    /// Iterates over the keys below `end` in descending order, or over all keys if `end` is `None`.
     pub(crate) fn before(index: &'a Index, end: Option<&[u8]>, until: ChangeId) -> Self {
         let mut keys = Self::new(index, until, Direction::Descending);
         for number in 0..keys.cursors.len() {
@@ -63,7 +63,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Puts a run's cursor into the queue. Of equal keys, the newer run comes first.
+    /// Inserts the cursor of index run `number` into `order`, sorted by its key. For equal keys, the newer run is read first.
     #[inline(always)]
     fn enqueue(&mut self, number: usize) {
         let Some(Entry { key, .. }) = self.cursors[number].entry else { return };
@@ -144,7 +144,7 @@ impl<'a> Iterator for Keys<'a> {
     }
 }
 
-/// The keys and values of the tables' records, in ascending order.
+/// Iterates in ascending key order over the records of the engine's tables, which hold data such as leases and users.
 pub struct Cursor<'a> {
     keys: Keys<'a>,
     end: Option<Vec<u8>>,

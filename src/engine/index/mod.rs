@@ -25,13 +25,13 @@ pub(crate) struct Index {
     cells: Vec<u8>,
     /// The number of live keys.
     pub(crate) live: u64,
-    /// The identity of the index: only the writer and its snapshots share this allocation.
+    /// A token that only this index and its snapshots share. Comparing its address detects cached look-ups of another index.
     lineage: Arc<()>,
     pub(crate) found: Option<Found>,
 }
 
 impl Index {
-    /// Looks up some dozens of keys in the runs.
+    /// Looks up the newest entries of a batch of keys (some dozens) in advance. Entries in the write buffer are not searched.
     pub(crate) fn look_up<'a>(
         &self,
         keys: impl Iterator<Item = &'a [u8]>,
@@ -40,8 +40,8 @@ impl Index {
         Found::new(&self.runs, &self.lineage, keys, from)
     }
 
-    /// Caches the look-ups in `found`, unless they are from another index, or a merge may have dropped a later deletion. Merges
-    /// drop superseded changes and deletions before the revision `folded`.
+    /// Caches the key look-ups in `found`, unless they are from another index, or a merge may have dropped a deletion that came
+    /// after them. Merges drop superseded changes and deletions before the revision `folded`.
     pub(crate) fn adopt(&mut self, found: Found, folded: u64) {
         let is_valid = Arc::ptr_eq(&found.lineage, &self.lineage) && folded <= found.since;
         self.found = is_valid.then_some(found);
@@ -73,7 +73,7 @@ impl Index {
         Node::of(&self.slots, &self.cells)
     }
 
-    /// The number of runs that are in files.
+    /// The number of the index's sorted runs that are in files, and not only in memory.
     pub(crate) fn files(&self) -> usize {
         self.runs.partition_point(|run| run.blob.file().is_some())
     }
@@ -84,7 +84,7 @@ impl Index {
         self.pending().before(key, id)
     }
 
-    /// The newest entry of `key` up to `until`, and the key's position in the write buffer.
+    /// The newest index entry of `key` at or before the change `until`, and the key's position in the write buffer.
     #[inline]
     pub(crate) fn find(&self, key: &[u8], until: ChangeId) -> (Option<Entry<'_>>, usize) {
         let (pending, position) = (self.pending(), self.position_of(key, until));

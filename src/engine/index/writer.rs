@@ -16,10 +16,10 @@ const PENDING_MAX: usize = if cfg!(test) { 16 } else { 256 };
 const PENDING_BYTES_MAX: usize = 1 << 20;
 /// Runs up to this total size are merged in one step. Larger merges proceed incrementally.
 const AT_ONCE_BYTES: u64 = if cfg!(test) { 2 << 10 } else { 128 << 10 };
-/// Bytes that each unfinished merge reads per byte of new entries. A step reads at least `STEP_BYTES_MIN`.
+/// Bytes that each incremental merge of index runs reads per byte added to the index. A step reads at least `STEP_BYTES_MIN`.
 const PACE: usize = 4;
 const STEP_BYTES_MIN: usize = if cfg!(test) { 64 } else { 1024 };
-/// The fewest runs in a merge.
+/// Minimum number of sorted runs of the index that are merged into one.
 const FAN_IN: usize = 4;
 
 /// How many of the newest runs to merge, given their sizes: the longest suffix whose oldest run has at most 3/8 of the size of
@@ -35,7 +35,7 @@ pub(crate) fn tier(sizes: impl DoubleEndedIterator<Item = u64>) -> usize {
     most
 }
 
-/// The unfinished merges of an index in memory.
+/// The state of the incremental merges of an index's in-memory runs.
 #[derive(Default)]
 pub(crate) struct Merges {
     /// The unfinished merges, oldest first, each with its output so far.
@@ -73,8 +73,8 @@ impl Index {
         self.slots.len() >= PENDING_MAX || self.cells.len() >= PENDING_BYTES_MAX
     }
 
-    /// Turns the write buffer into a run, and continues the merges. Of a key's changes before the revision `folded`, a merge
-    /// keeps at most the newest.
+    /// Turns the index's write buffer into a sorted run, and advances the unfinished merges of runs. Of a key's changes before
+    /// the revision `folded`, a merge keeps at most the newest.
     pub(crate) fn seal(&mut self, merges: &mut Merges, folded: u64) {
         if self.slots.is_empty() {
             return;

@@ -36,7 +36,7 @@ pub(super) struct Builder {
     /// The last key of the previous leaf. `None` while the first leaf is built.
     last_key: Option<Vec<u8>>,
     filter: Vec<u8>,
-    /// Hashes of the current leaf's keys. They are added to the filter when the leaf ends, after their blocks are prefetched.
+    /// Hashes of the current leaf's keys. They enter the Bloom filter when the leaf ends, so its blocks can be prefetched first.
     hashes: Vec<Hash>,
     footer: Footer,
 }
@@ -113,7 +113,7 @@ impl Builder {
         }
     }
 
-    /// Appends the last nodes, the filter and the footer.
+    /// Completes the run: appends the unfinished B-tree nodes, the Bloom filter and the footer to `out`.
     pub(super) fn finish(&mut self, out: &mut Vec<u8>) {
         let mut level = 0;
         while self.footer.entries > 0 {

@@ -11,9 +11,9 @@ pub(crate) struct RunCursor<'a> {
     pub(crate) run: Option<&'a Run>,
     leaf: Node<'a>,
     index: usize,
-    /// The offset of the node after the leaf.
+    /// The byte offset, in the run, of the node that follows the cursor's current leaf.
     next: usize,
-    /// The entry at the cursor. `None` before the first seek, and at the end.
+    /// The index entry at the cursor. `None` before the first seek, and at the end of the run.
     pub(crate) entry: Option<Entry<'a>>,
 }
 

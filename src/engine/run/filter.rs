@@ -15,7 +15,7 @@ const MULTIPLIERS: [u32; 8] = [
     0xa136_aaad,
 ];
 
-/// The hash of a key.
+/// The hash of a key, which selects the key's block and bits in a Bloom filter.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Hash(u64);
 

@@ -13,7 +13,7 @@ use crate::change::ChangeId;
 pub(crate) struct Merge {
     /// The runs to merge, the oldest first.
     pub(crate) inputs: Vec<Arc<Run>>,
-    /// For each input: the offset of a node, and the index of the next entry in it.
+    /// Where the merge resumes in each input run: the byte offset of a node, and the index of the next entry in that node.
     places: Vec<(usize, usize)>,
     builder: Builder,
     folded: u64,
@@ -27,7 +27,7 @@ struct Scan<'a> {
     offset: usize,
     next: usize,
     index: usize,
-    /// The entry at `index`, and its bytes.
+    /// The scan's current index entry, both decoded and as encoded bytes.
     cell: Option<(Entry<'a>, &'a [u8])>,
 }
 
@@ -78,14 +78,15 @@ impl<'a> Scan<'a> {
 }
 
 impl Merge {
-    /// Begins a merge of `inputs`. An index's oldest run needs no filter: nearly all look-ups that reach it find their key.
+    /// Begins a merge of `inputs`. `has_filter` gives the new run a Bloom filter. The index's oldest run needs none, since nearly
+    /// all look-ups that reach it find their key.
     pub(crate) fn new(inputs: Vec<Arc<Run>>, folded: u64, has_filter: bool) -> Self {
         let entries = inputs.iter().map(|run| run.footer.entries).sum();
         let builder = Builder::new(if has_filter { filter::bytes_for(entries) } else { 0 }, folded);
         Self { places: vec![(0, 0); inputs.len()], inputs, builder, folded }
     }
 
-    /// Reads about `bytes` of entries, and appends to `out`. True if the run is complete.
+    /// Merges about `bytes` of input entries, and appends the new run's next bytes to `out`. True once the merge is complete.
     pub(crate) fn step(&mut self, bytes: usize, out: &mut Vec<u8>) -> Checked<bool> {
         let scans = self.inputs.iter().zip(&self.places).map(|(run, place)| Scan::at(run, *place));
         let mut scans = scans.collect::<Checked<Vec<_>>>()?;
@@ -114,7 +115,8 @@ impl Merge {
 struct Order<'a>(Vec<(&'a [u8], usize)>);
 
 impl<'a> Order<'a> {
-    /// Queues scan `number` by insertion sort. A large run often has the smallest key again, which takes one comparison.
+    /// Queues the scan of input run `number` by its current key. Insertion sort suits this: a large run often has the smallest
+    /// key again, which takes one comparison.
     #[inline(always)]
     fn insert(&mut self, scans: &[Scan<'a>], number: usize) {
         let Some((Entry { key, .. }, _)) = scans[number].cell else { return };
@@ -173,7 +175,7 @@ fn merge(
 }
 
 impl Run {
-    /// Verifies all bytes: the entries are sorted, and building a run from them gives this run.
+    /// Verifies the whole run: its entries must be sorted, and encoding them again must give the same bytes.
     pub(crate) fn check(&self) -> Checked<()> {
         let mut builder = Builder::new(self.footer.filter_bytes as usize, self.footer.folded);
         let (mut scan, mut out, mut offset) = (Scan::at(self, (0, 0))?, Vec::new(), 0);

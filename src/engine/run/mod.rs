@@ -23,16 +23,16 @@ use crate::numbers::{Input, put_numbers};
 
 const FOOTER_BYTES: usize = 10 * 8;
 
-/// The metadata at the end of a run's bytes.
+/// The metadata stored at the end of a run, which is an immutable B-tree of index entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Footer {
     pub(crate) entries: u64,
-    /// The number of keys that the run's entries create, minus the number that they delete.
+    /// The net change in the number of live keys that this run's entries make: creations minus deletions.
     pub(crate) weight: i64,
     /// The lowest revision in the run. `newest` is the highest.
     pub(crate) oldest: u64,
     pub(crate) newest: u64,
-    /// Of the changes before this revision, the run has only the newest of each key.
+    /// The revision below which this run is compacted: of the earlier changes, it keeps only the newest of each key.
     pub(crate) folded: u64,
     pub(crate) root: u64,
     /// The number of B-tree levels above the leaves.
@@ -40,7 +40,7 @@ pub(crate) struct Footer {
     /// The offset at which the last B-tree node ends.
     end: u64,
     filter_bytes: u64,
-    /// The number of entries that create or delete a key.
+    /// The number of this run's index entries that create or delete a key, rather than update one.
     weighted: u64,
 }
 
@@ -74,7 +74,7 @@ impl Footer {
 #[derive(Clone, Copy)]
 struct Child {
     offset: u64,
-    /// Creations minus deletions of keys, in this child and in the branch's earlier children.
+    /// Prefix sum for counting keys: creations minus deletions in this child's subtree and in those of its earlier siblings.
     through: i64,
     /// The lowest revision at which an entry below the child creates or deletes a key. `newest` is the highest.
     oldest: u64,
@@ -120,14 +120,14 @@ impl Run {
         self.footer.end as usize
     }
 
-    /// The node at `offset`, and the offset of the next one. `get` reads bytes of the blob.
+    /// Parses the B-tree node at `offset`, and returns it with the next node's offset. `get` reads a range of the run's bytes.
     #[inline(always)]
     fn try_node<'a>(
         &'a self,
         offset: usize,
         get: impl Fn(&'a Blob, std::ops::Range<usize>) -> Checked<&'a [u8]>,
     ) -> Checked<(Node<'a>, usize)> {
-        // Read the length unverified: it is verified afterwards, with the whole node.
+        // Read the node's length without verifying the checksum: the whole node, with its header, is verified next.
         let length = Node::length(self.blob.unverified(offset..offset + node::HEADER_BYTES)?);
         let node = Node::parse(Some(&self.blob), get(&self.blob, offset..offset + length)?);
         Ok((node.ok_or_else(|| self.blob.damage(offset, "an invalid node"))?, offset + length))
@@ -138,7 +138,7 @@ impl Run {
         insist(self.try_node(offset, Blob::get))
     }
 
-    /// The offset of the leaf that covers `(key, id)`. The leaf is not read.
+    /// The byte offset of the B-tree leaf in which the entry `(key, id)` belongs. The leaf itself is not read.
     #[inline]
     fn leaf_of(&self, key: &[u8], id: ChangeId) -> usize {
         (0..self.footer.height).fold(self.footer.root as usize, |offset, _| {
@@ -149,7 +149,7 @@ impl Run {
         })
     }
 
-    /// The offset of a key's block in the filter.
+    /// The byte offset in this run of the Bloom filter block for the key with `hash`.
     #[inline]
     fn filter_block(&self, hash: Hash) -> usize {
         let bytes = self.footer.filter_bytes as usize;
@@ -164,7 +164,7 @@ impl Run {
             || hash.is_in(insist(self.blob.get(block..block + filter::BLOCK_BYTES)))
     }
 
-    /// The last entry that `count` accepts. `count` returns how many leading cells of a node it accepts.
+    /// The run's last entry before a search bound. `count` returns how many of a B-tree node's cells are before that bound.
     pub(crate) fn last_where(
         &self,
         mut count: impl FnMut(&Node<'_>) -> usize,
@@ -182,7 +182,7 @@ impl Run {
         if !node.is_branch() {
             return accepted.next().map(|index| node.entry(index));
         }
-        // Fall back to earlier children: a separator key may be accepted although none of its child's entries is.
+        // Fall back to earlier children: a child's separator key may be before the search bound although all its entries are not.
         accepted.find_map(|index| self.last_below(Child::of(&node, index).offset as usize, count))
     }
 }

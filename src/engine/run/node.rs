@@ -25,7 +25,7 @@ const WAS_LIVE: u64 = 2;
 pub struct Entry<'a> {
     pub key: &'a [u8],
     pub id: ChangeId,
-    /// False for a deletion.
+    /// Whether the key exists after this change: false for a deletion.
     pub is_live: bool,
     /// Whether the key existed before this change.
     pub(crate) was_live: bool,
@@ -114,7 +114,7 @@ impl<'a> Node<'a> {
         (if self.flags & IS_WIDE == 0 { slot & 0xffff } else { slot }) as usize
     }
 
-    /// An entry, and the bytes that encode it.
+    /// Decodes the node's entry `index`, and returns it with its encoded bytes. `None` if it is malformed.
     #[inline(always)]
     pub(super) fn try_cell(&self, index: usize) -> Option<(Entry<'a>, &'a [u8])> {
         let bytes = self.cells.get(self.offset(index)..)?;
@@ -142,13 +142,13 @@ impl<'a> Node<'a> {
         i64::from(tag & IS_LIVE != 0) - i64::from(tag & WAS_LIVE != 0)
     }
 
-    /// The number of cells before `(key, id)`.
+    /// The number of the node's entries that sort before `(key, id)`.
     #[inline]
     pub(crate) fn before(&self, key: &[u8], id: ChangeId) -> usize {
         self.search(key, id, Ordering::is_lt)
     }
 
-    /// The child of a branch that covers `(key, id)`.
+    /// The position of the child of this branch node in which a search for `(key, id)` continues.
     #[inline]
     pub(super) fn covering(&self, key: &[u8], id: ChangeId) -> usize {
         self.search(key, id, Ordering::is_le).saturating_sub(1)
@@ -161,8 +161,8 @@ impl<'a> Node<'a> {
         load_ahead(self.cells.get(offset..).unwrap_or_default(), 4);
     }
 
-    /// The cells whose keys match `key` in the two bytes after the node's common prefix. Assumes that `key` has that prefix. All
-    /// cells if the slots lack key bytes.
+    /// Narrows a search to the positions whose keys match `key` in the two bytes after the node's common prefix. Assumes that
+    /// `key` has that prefix. Returns all positions if the node's slots store no key bytes.
     #[inline(always)]
     fn with_head_of(&self, key: &[u8]) -> Range<usize> {
         if self.flags & IS_WIDE != 0 {
@@ -200,7 +200,7 @@ impl<'a> Node<'a> {
     }
 }
 
-/// The two bytes of a key after the common prefix.
+/// The two bytes of `key` after its first `prefix` bytes, padded with zeros, as a number for fast comparisons in a search.
 #[inline]
 fn head(key: &[u8], prefix: usize) -> u16 {
     let byte = |at| key.get(at).copied().unwrap_or(0);
@@ -238,7 +238,7 @@ impl NodeBuilder {
         HEADER_BYTES + self.offsets.len() * SLOT_BYTES + self.cells.len()
     }
 
-    /// Appends zeros until the node has this size.
+    /// Appends zeros until the encoded node is `bytes` long.
     pub(super) fn pad(&mut self, bytes: usize) {
         self.cells.resize(self.cells.len() + bytes - self.bytes(), 0);
     }

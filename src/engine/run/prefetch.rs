@@ -40,7 +40,7 @@ pub enum Residence {
 pub(crate) struct Descent<'r, 'k> {
     pub(crate) key: &'k [u8],
     pub(crate) hash: Hash,
-    /// The runs up to the newest one that may have the key. The descent is in the last of them.
+    /// The index runs, from the oldest to the newest one that may contain the key. This look-up descends the last one's B-tree.
     runs: &'r [Arc<Run>],
     offset: usize,
     height: u64,
@@ -69,7 +69,7 @@ impl<'r> Descent<'r, '_> {
         }
     }
 
-    /// The direct read for the leaf. `None` if the leaf is cached, or is read through the page cache this time.
+    /// The `O_DIRECT` read of the key's index leaf. `None` if the leaf is cached, or was picked to enter the page cache.
     fn read_if_missing(&self) -> Option<Read<'r>> {
         let (blob, leaf) = (&self.runs.last()?.blob, self.offset..leaf_end(self.offset));
         let read = blob.read_if_missing(&leaf)?;
@@ -90,7 +90,7 @@ impl<'r> Descent<'r, '_> {
         Node::parse(None, leaf.get(..Node::length(leaf))?)
     }
 
-    /// The newest entry of the key. `copy` has the pages of its leaf.
+    /// The newest index entry of the looked-up key. `copy` has the pages of the key's leaf, if they were read with `O_DIRECT`.
     #[inline]
     fn entry<'c>(&self, copy: Option<&'c [u8]>) -> Option<Entry<'c>>
     where
@@ -143,7 +143,7 @@ pub(crate) fn descend<'r, 'k>(
     descents
 }
 
-/// Passes the newest entry of each key to `take`.
+/// Finishes a batch of look-ups: calls `take` with each key and its newest index entry, if it has one.
 #[inline]
 pub(crate) fn newest_entries(
     descents: &[Descent<'_, '_>],
@@ -160,7 +160,7 @@ pub(crate) fn newest_entries(
 }
 
 impl Run {
-    /// Requests the filter and the checksums of the pages from the disk.
+    /// Starts to read this index run's Bloom filter and page checksums into the page cache.
     pub(crate) fn request_filter(&self) {
         self.blob.request(self.end()..self.blob.all().len());
     }

@@ -9,9 +9,9 @@ use crate::change::ChangeId;
 /// A resumable sum of the creations minus the deletions of keys in one run.
 pub(crate) struct Sum<'a> {
     pub(crate) until: ChangeId,
-    /// The number of index entries that may still be read before the sum pauses.
+    /// The number of index entries that may still be read before the count of keys pauses.
     pub(crate) budget: &'a mut usize,
-    /// The nodes before this offset are in the sum.
+    /// Where a paused count of keys resumes: the run's B-tree nodes before this byte offset are already included in `sum`.
     pub(crate) done: u64,
     pub(crate) sum: i64,
 }
@@ -20,7 +20,7 @@ pub(crate) struct Sum<'a> {
 type Bounds<'a> = (Option<&'a [u8]>, Option<&'a [u8]>);
 
 impl Sum<'_> {
-    /// Adds the run's creations minus its deletions within `bounds`. Returns false if the budget ran out first.
+    /// Adds the keys that `run` creates within `bounds` to `sum`, minus those it deletes. False if `budget` ran out first.
     pub(crate) fn add_run(&mut self, run: &Run, bounds: Bounds<'_>) -> bool {
         let footer = &run.footer;
         if footer.weighted == 0 || footer.oldest > self.until.revision {
@@ -60,7 +60,7 @@ impl Sum<'_> {
             let begin = index;
             let mut child = Child::of(&node, index);
             if child.offset < self.done || child.oldest > self.until.revision {
-                // Skip a child that is in the sum already, or has nothing to add.
+                // Skip this subtree: it was counted before a pause, or it creates and deletes no key up to `until`.
             } else if is_inner && ChangeId::last_of(child.newest) <= self.until {
                 if is_all_visible {
                     index = last - usize::from(to.is_some());

@@ -26,7 +26,7 @@ const ARCHIVE_END_TIMEOUT: Duration = Duration::from_secs(3);
 /// The archiver's longest pause between two parts of a base snapshot. Also the pause of an idle uploader.
 const REST_MAX: Duration = Duration::from_millis(50);
 
-/// Time limit for completing a base during shutdown.
+/// How long a shutdown lets the archiver go on writing an unfinished base snapshot.
 const LAST_BASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct Archiver {
@@ -45,7 +45,8 @@ struct Work {
 }
 
 impl Archiver {
-    /// Starts the thread that archives to a directory. It first calls `begin`. `view` returns the store's newest published view.
+    /// Starts the thread that archives to a directory. `begin` runs first on that thread. `view` returns the store's newest
+    /// published view.
     pub fn start(
         directory: Result<Directory, OpenError>,
         (options, owner): (Options, Owner),
@@ -151,7 +152,8 @@ impl Work {
         }
     }
 
-    /// Retries until the directory is usable. A full or missing disk must not keep the member from starting.
+    /// Retries opening the archive's directory: a full or missing disk must not keep the member from starting. Returns `None` if
+    /// the archiver is stopped first.
     fn open(&self, mut writer: Result<Writer, OpenError>) -> Option<Writer> {
         loop {
             let error = match writer {

@@ -39,7 +39,7 @@ pub enum Kind {
 pub struct Moment {
     pub index: Index,
     pub revision: Revision,
-    /// When the archiving member applied the entry.
+    /// When the member that wrote the archive applied the raft entry `index`.
     pub time: Time,
 }
 
@@ -94,7 +94,7 @@ impl Piece {
 pub enum Target {
     /// The end of the archive.
     Newest,
-    /// The first state with this revision.
+    /// Restore the store as it was when it first reached this revision.
     Revision(Revision),
     /// The state after the last entry that was applied until this time.
     Time(Time),
@@ -186,7 +186,7 @@ fn list(spans: &[(impl Display, impl Display)]) -> String {
 pub struct Catalogue(Vec<Piece>);
 
 impl Catalogue {
-    /// Lists the files in `directory`, and ignores those with other names.
+    /// Lists the archive files in `directory`. Files whose names do not have the archive's format are ignored.
     pub fn read(directory: &Path) -> io::Result<Self> {
         let mut pieces = Vec::new();
         for entry in fs::read_dir(directory)? {
@@ -244,7 +244,7 @@ impl Catalogue {
     ) -> Result<(Piece, Vec<Piece>), NotArchived> {
         let spans = self.spans();
         let Some(newest) = spans.last() else { return Err(NotArchived::Nothing) };
-        // A file after the newest restorable entry shows that another file is missing, so the archive is incomplete.
+        // Look for a file that ends after the newest restorable entry: it proves that the archive has a gap.
         let reached = newest.end();
         let is_later =
             |piece: &Piece| (piece.timeline, piece.end.index) > (newest.timeline(), reached.index);
@@ -294,8 +294,8 @@ impl Catalogue {
         Some(found?.first()?.timeline)
     }
 
-    /// The files that are not needed to restore any moment of the last `retention`. Logs from `current` on are kept, because
-    /// their base is being written.
+    /// The archive files that are not needed to restore any moment of the last `retention`. Log files that reach the raft index
+    /// `current` are kept, because their base snapshot is still being written.
     pub fn expired(&self, now: Time, retention: Duration, current: Option<Index>) -> Vec<Piece> {
         let mut kept = self.clone();
         let retention = u64::try_from(retention.as_millis()).unwrap_or(u64::MAX);

@@ -36,7 +36,8 @@ impl Window {
     }
 }
 
-/// Calls `each` for the changes of one span, in order, until it breaks. `scratch` is an empty directory with space for all data.
+/// Replays `span`, a gapless range of the archive, and calls `each` for every key change in `window` until it returns `Break`.
+/// `scratch` is an empty directory with space for the restored store.
 pub async fn for_each_change<D: Disk, B>(
     (archive, span): (&Source, &Span),
     window: &Window,

@@ -45,7 +45,7 @@ pub enum Error {
         false => "needs a file with the private key: urdutl's --identity, or the server's --restore-identity",
     })]
     NoKey { file: PathBuf, is_given: bool },
-    /// A newer version has written the file.
+    /// The file has a newer archive format, `found`, than this binary reads.
     #[error("{}: archive format {found}, this binary reads format {FORMAT}: {NEWER}", file.display())]
     Newer { file: PathBuf, found: u32 },
 }
@@ -88,7 +88,7 @@ pub struct Owner {
 /// Placeholder for the unknown revision of entries that the member had applied before it restarted.
 pub(super) const UNKNOWN: Revision = Revision(0);
 
-/// An applied entry.
+/// An applied raft entry, as the archive's log files store it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// The entry's index, with the revision and the time after it was applied.
@@ -214,7 +214,7 @@ pub(super) fn encode_end(records: u64, last: Moment, term: Term) -> [u8; END_BYT
     end
 }
 
-/// Decodes the end of a log: the number of records, and the last one's moment and term. `None` if it is damaged.
+/// Decodes a log file's trailer: the number of records, and the last one's position and term. `None` if it is damaged.
 pub(super) fn decode_end(end: &[u8; END_BYTES]) -> Option<(u64, (Moment, Term))> {
     let is_whole = end[..8] == END_MAGIC && short_number(end, 48) == crc32fast::hash(&end[..48]);
     is_whole.then(|| Some((number(end, 8), read_moment(end, 16)?)))?

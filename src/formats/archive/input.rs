@@ -17,11 +17,11 @@ pub(super) trait Input: Read + Seek {}
 
 impl<T: Read + Seek> Input for T {}
 
-/// Reads a complete file from its first byte on.
+/// Reads a finished archive file, a base snapshot or a log, from its first byte on.
 pub(super) struct Reader {
     path: PathBuf,
     file: BufReader<Box<dyn Input>>,
-    /// Bytes that are not read yet.
+    /// Bytes of the archive file that are not read yet.
     left: u64,
 }
 
@@ -85,7 +85,7 @@ impl Reader {
     }
 }
 
-/// Reads a log entry by entry.
+/// Reads the raft entries of an archived log file, one by one.
 pub(super) struct LogReader {
     pub(super) source: Reader,
     next: Index,

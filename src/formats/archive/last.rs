@@ -11,7 +11,7 @@ use super::catalogue::Piece;
 
 const LAST: &str = "last";
 
-/// Records that `piece`, which is durable, is the newest file.
+/// Durably records in the file `last` that `piece` is the archive's newest file. `piece` must be durable already.
 pub(super) fn write(directory: &Path, piece: &Piece) -> io::Result<()> {
     let mut file = File::create(directory.join(LAST))?;
     file.write_all(format!("{}\n", piece.name()).as_bytes())?;

@@ -16,7 +16,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Pause after an error, such as a full disk.
+    /// How long to wait before archiving is tried again after an error, such as a full disk.
     pub(super) fn retry(&self) -> Duration {
         (3 * self.interval).clamp(ARCHIVE_RETRY_MIN, ARCHIVE_RETRY_MAX)
     }

@@ -113,7 +113,7 @@ pub(super) struct LogWriter {
 }
 
 impl LogWriter {
-    /// Begins the log that has `first` as its first entry.
+    /// Begins a log file of the archive, whose first raft entry will have the index `first`.
     pub(super) fn begin(
         directory: &Path,
         owner: Owner,
@@ -139,7 +139,7 @@ impl LogWriter {
         self.piece.first
     }
 
-    /// Completes the log, which must have an entry. Returns the file and its length.
+    /// Completes the archive's log file, which must have at least one entry. Returns the file's description and length.
     pub(super) fn finish(mut self, directory: &Path) -> Result<(Piece, u64), Error> {
         self.draft.write(&file::encode_end(self.records, self.piece.end, self.term))?;
         self.draft.finish(directory, self.piece)

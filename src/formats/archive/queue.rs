@@ -26,7 +26,7 @@ pub struct Queue {
     pub(super) needed: Needed,
 }
 
-/// The first entry that is not in a complete file yet. Not set while the archive has a gap.
+/// Index of the first raft entry that is not in a complete archive file yet. Not set while the archive has a gap.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Needed(Arc<AtomicU64>);
 
@@ -42,7 +42,7 @@ impl Needed {
 }
 
 impl Queue {
-    /// The first entry that the member's log must keep, so that a crash leaves no gap.
+    /// Index of the first entry that the raft log must keep for the archiver, so that a crash leaves no gap in the archive.
     pub fn needed(&self) -> Option<Index> {
         self.needed.get()
     }

@@ -49,8 +49,8 @@ pub fn plan(archive: &Source, target: Target) -> Result<(Piece, Vec<Piece>), Res
     Ok(archive.catalogue().plan(target, archive.last)?)
 }
 
-/// Checks that no file is missing before the newest state, and that none in a directory is cut short. Does not verify their
-/// contents.
+/// Checks that the archive has all files needed to restore its newest state. If it is a local directory, also checks that no file
+/// is truncated. Does not verify the files' contents.
 pub fn check_files(archive: &Source) -> Result<(), RestoreError> {
     let pieces = archive.catalogue().pieces();
     for piece in pieces.iter().filter(|_| archive.directory().is_some()) {
@@ -65,7 +65,7 @@ pub fn check_files(archive: &Source) -> Result<(), RestoreError> {
             checked => checked?,
         }
     }
-    // Accept logs whose base snapshot is still being written. List again before failing: it may just have been completed.
+    // A base snapshot that is still being written is not missing. List the archive again before failing: it may have finished.
     match (plan(archive, Target::Newest), archive.directory()) {
         (Err(_), _) if pieces.is_empty() => Ok(()),
         (Err(_), Some(directory)) if output::has_base_draft(directory) => Ok(()),
@@ -76,7 +76,7 @@ pub fn check_files(archive: &Source) -> Result<(), RestoreError> {
     }
 }
 
-/// Restores `target` into the empty directory `disk`. The caller writes the last checkpoint.
+/// Restores the store as of `target` into the empty directory `disk`. The caller must write a checkpoint to make it durable.
 pub async fn restore<D: Disk>(
     archive: &Source,
     target: Target,
@@ -95,7 +95,7 @@ pub async fn restore<D: Disk>(
 }
 
 impl<D: Disk> Restored<D> {
-    /// Imports a base snapshot into the empty directory `disk`.
+    /// Begins a restore: imports the archive's base snapshot `base` into the empty directory `disk`.
     pub(super) async fn of_base(
         archive: &Source,
         base: &Piece,
@@ -118,8 +118,8 @@ impl<D: Disk> Restored<D> {
         Ok(Self { store, disk, moment: base.end, owner })
     }
 
-    /// Applies the entries of a log that come before the target, and calls `goes_on` with the time of each. False once the target
-    /// is reached, or `goes_on` returns false.
+    /// Replays an archived log file up to the restore's `target`, and calls `goes_on` with the time of each entry. Returns false
+    /// once the target is reached or `goes_on` returns false.
     pub(super) async fn apply_log(
         &mut self,
         (archive, log): (&Source, &Piece),
@@ -152,7 +152,7 @@ impl<D: Disk> Restored<D> {
         Ok(true)
     }
 
-    /// Applies an entry's requests up to revision `until`. Returns whether that revision is reached.
+    /// Replays an archived entry's requests until the restored store has revision `until`. Returns whether it has.
     fn apply(&mut self, record: &Record, until: Revision) -> Result<bool, String> {
         let Record { moment, term, batch } = record;
         let index = moment.index;
@@ -170,7 +170,7 @@ impl<D: Disk> Restored<D> {
                 moment.revision
             ));
         }
-        // Keep the previous entry's time if the restore stopped before this entry had changed the revision.
+        // The restored state keeps the previous entry's time if the restore stopped before this entry changed the revision.
         let time = if is_done && revision == before { self.moment.time } else { moment.time };
         self.moment = Moment { revision, time, ..*moment };
         Ok(is_done)

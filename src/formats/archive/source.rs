@@ -14,7 +14,7 @@ use super::last;
 /// An archive that is open for reading, with the files that it had when it was opened.
 pub struct Source {
     backend: Backend,
-    /// The archive's newest file, as the member recorded it at shutdown. `None` while it runs, after a crash, and for a bucket.
+    /// The archive's newest file, as recorded at shutdown. `None` while the member runs, after a crash, and for object storage.
     pub(super) last: Option<Piece>,
 }
 
@@ -24,7 +24,7 @@ enum Backend {
 }
 
 impl Source {
-    /// `place` is a directory, or the URL of a bucket. `identity` is a file with the private keys for encrypted objects.
+    /// Opens the archive at `place`, a directory or a bucket's URL. `identity` is a file with the private keys to decrypt it.
     pub fn open(place: &Path, identity: Option<&Path>) -> Result<Self, Error> {
         let identities = identity.map(read_identities).transpose()?.unwrap_or_default();
         if let Some(url) = place.to_str().filter(|text| Address::is_url(text)) {
@@ -36,7 +36,7 @@ impl Source {
                 last: None,
             });
         }
-        // Read the file `last` before listing, so that the listing includes the file it names even if the member stops meanwhile.
+        // Read the name of the newest file before listing the archive, so that the listing has it even if the member stops now.
         let last = last::read(place);
         let catalogue = Catalogue::read(place).map_err(Error::io("read the archive", place))?;
         Ok(Self { backend: Backend::Directory(place.to_owned(), catalogue), last })

@@ -20,9 +20,9 @@ pub struct Status {
     pub revision: AtomicI64,
     /// The time of the newest entry that can be restored, in milliseconds since 1970.
     pub time: AtomicU64,
-    /// The newest entry that can be restored.
+    /// Raft index of the newest entry that can be restored from the archive.
     index: AtomicU64,
-    /// The newest time of which the state can be restored, in milliseconds since 1970. At first, the time of the start.
+    /// Unix time in milliseconds up to which the archive has all applied entries. At first, the time of the archiver's start.
     covered: AtomicU64,
 }
 
@@ -34,7 +34,7 @@ impl Status {
         self.covered.fetch_max(newest.time.0, Relaxed);
     }
 
-    /// Records that the member had applied up to `applied` at `time`. If the archive has these entries, it covers `time`.
+    /// Records that the archive is complete up to `time`, if it has the entry `applied`, the member's applied index at that time.
     pub(super) fn compare(&self, applied: Index, time: Time) {
         if applied.0 <= self.index.load(Relaxed) {
             self.covered.fetch_max(time.0, Relaxed);

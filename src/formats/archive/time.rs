@@ -33,7 +33,7 @@ impl Time {
         })
     }
 
-    /// The form in file names: `20260301T120000.000Z`.
+    /// Formats the time for the name of an archive file: `20260301T120000.000Z`.
     pub fn compact(self) -> String {
         self.text(COMPACT)
     }

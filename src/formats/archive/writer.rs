@@ -42,17 +42,17 @@ pub(super) struct Writer {
     last: (Moment, Term),
     /// Whether a complete base snapshot and the logs after it have all entries before [`Writer::next`].
     has_base: bool,
-    /// The log that is being written, once it has an entry.
+    /// The archive's unfinished log file. `None` until there is an entry to append.
     log: Option<LogWriter>,
-    /// When the last log was completed.
+    /// When the current archiving interval began. At its end, the open log file is completed.
     completed: Instant,
     /// The base snapshot that is being written: its source and its file.
     base: Option<(Export, BaseWriter)>,
-    /// Lengths of the newest base snapshot, and of all logs after it.
+    /// Sizes of the newest base snapshot and of all log files after it, to decide when a new base snapshot is due.
     bytes: (u64, u64),
     /// After an error, the earliest time to begin another base snapshot.
     retry: Option<Instant>,
-    /// When old files were last removed.
+    /// When the archive was last checked for files to remove under `--archive-retention`.
     expired: Option<Instant>,
 }
 
@@ -93,15 +93,15 @@ impl Writer {
         let spans = self.directory.catalogue.spans();
         let mut spans = spans.iter().rev().take_while(|span| span.timeline() == self.timeline);
         let Some(newest) = spans.next() else { return Ok(()) };
-        // A crash may have left a base snapshot without the entries before it. So if no log follows the newest one, continue the
-        // previous range of history: the member's raft log still has the missing entries.
+        // A crash may have left a base snapshot whose preceding entries were not archived. So if no log file follows the newest
+        // base, resume at the end of the archived history before it: the member's raft log still has the missing entries.
         let span =
             if newest.end() == newest.begin() { spans.next().unwrap_or(newest) } else { newest };
         let path = &self.directory.path;
         let last = span.newest();
         let term = match last.kind {
             Kind::Log => LogReader::open(read_file(path, &last)?, &last)?.0.end.1,
-            // A base snapshot's name has no term. With the highest term, `compare` accepts all entries up to the snapshot.
+            // A base snapshot's file name has no term. Assume the highest, so that no entry up to it counts as a conflict.
             Kind::Base => Term(u64::MAX),
         };
         let base = newest.newest_base();
@@ -166,12 +166,12 @@ impl Writer {
         self.update_needed();
     }
 
-    /// Keeps entries in the member's log until a complete file has them.
+    /// Publishes the first index that no finished archive file has, so that the member keeps its raft log from there on.
     fn update_needed(&self) {
         self.needed.set(self.log.as_ref().map(LogWriter::first).or(self.next));
     }
 
-    /// Appends the next entry to the log.
+    /// Appends a raft entry to the archive's open log file. Begins a file if none is open.
     fn append(&mut self, mut record: Record, now: Instant) {
         let (last, term) = (self.last.0, record.term);
         // Keep the times in the archive from falling, even if the clock was set back.
@@ -327,7 +327,7 @@ impl Writer {
         }
     }
 
-    /// Gives up the base snapshot in progress after an error. The log continues if it follows an older one.
+    /// Abandons the unfinished base snapshot after an error. Entries are still archived if an older base makes them restorable.
     fn fail_base(&mut self, error: &Error, now: Instant) {
         if !self.has_base {
             return self.fail(error, now);
@@ -336,7 +336,7 @@ impl Writer {
         self.base = None;
     }
 
-    /// Gives up the log after an error. The entries since the last complete log are lost for the archive.
+    /// Abandons the archive's unfinished files after an error. The entries after the last finished log file become a gap.
     fn fail(&mut self, error: &Error, now: Instant) {
         self.warn(error, now);
         self.status.gaps.fetch_add(u64::from(self.next.is_some()), Relaxed);

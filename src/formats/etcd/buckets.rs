@@ -57,7 +57,7 @@ pub mod meta {
     pub(crate) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
     /// A [`ChangeKey`](super::ChangeKey) of the revision up to which a compaction has removed everything.
     pub(crate) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
-    /// A [`number`](super::number): the last raft entry that is in the database.
+    /// Key of the index of the last raft entry that was applied to the database, a big-endian [`number`](super::number).
     pub(crate) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
     /// A [`number`](super::number): the term of the last raft entry that is in the database. Since etcd 3.5.
     pub const TERM: &[u8] = b"term";
@@ -164,7 +164,7 @@ pub struct Lease {
     /// The granted TTL in seconds.
     #[prost(int64, tag = "2")]
     pub ttl: i64,
-    /// Remaining TTL at the last checkpoint. 0: no checkpoint, so all of `ttl`.
+    /// Remaining TTL in seconds at etcd's last lease checkpoint. 0 without one: the whole granted TTL remains.
     #[prost(int64, tag = "3")]
     pub remaining_ttl: i64,
 }

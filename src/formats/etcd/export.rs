@@ -24,7 +24,7 @@ use super::buckets::{self, ChangeKey};
 /// The storage version of exported databases. etcd 3.7 has the same format, but etcd 3.6 refuses a database marked 3.7.
 pub const STORAGE_VERSION: &str = "3.6.0";
 
-/// Length limit of a leaf, unless a single entry is longer.
+/// Size limit of a bbolt leaf page in the exported database. A leaf with a single larger key-value exceeds it.
 const LEAF_BYTES: u64 = 64 * 1024;
 /// Length limit of a piece of the snapshot's stream. Many gRPC clients accept messages of up to 4 MiB.
 const PIECE_BYTES_MAX: usize = 1024 * 1024;
@@ -36,7 +36,7 @@ const CHANGE_KEY_BYTES: u64 = 18;
 enum Source {
     Changes,
     Table(Table),
-    /// Keys and values in memory, sorted by key.
+    /// The bbolt bucket's keys and values are given as a list, sorted by key.
     Listed(Vec<(Vec<u8>, Vec<u8>)>),
 }
 
@@ -131,7 +131,7 @@ impl Plan {
         self.next_bucket == self.buckets.len()
     }
 
-    /// The snapshot, once [`Plan::step`] has returned true.
+    /// Turns the computed page sizes into the snapshot's encoder. Panics unless [`Plan::step`] has returned true.
     pub fn finish(self) -> Export {
         assert!(self.next_bucket == self.buckets.len(), "the snapshot is measured");
         let (mut sources, mut buckets) = (Vec::new(), Vec::new());
@@ -207,21 +207,21 @@ fn value<'a>(table: Table, key: &[u8], record: &'a [u8]) -> Cow<'a, [u8]> {
     Cow::Owned(buckets::Lease { id, ttl, remaining_ttl }.encode_to_vec())
 }
 
-/// A snapshot that is being written.
+/// Encodes a view of the store as an etcd snapshot file, one chunk at a time.
 pub struct Export {
     view: View,
     layout: Layout,
-    /// The source of the entries of each bucket in `layout`.
+    /// For each bbolt bucket in `layout`, where its keys and values are read from.
     sources: Vec<Source>,
-    /// The next leaf's number among those of all buckets.
+    /// Index of the next bbolt leaf page to encode, counted across all buckets.
     next_leaf: usize,
     /// The page number of the next leaf.
     next_page: u64,
     /// Encoded bytes that wait to be sent: the pages before the first leaf, or a leaf that is too long for one message.
     ready: Bytes,
-    /// Bytes of the database still to come.
+    /// Bytes of the exported database that are not written yet, without the final SHA-256.
     remaining: u64,
-    /// The hash of all bytes so far. `None` once it is written.
+    /// The running SHA-256 of the exported bytes. `None` once it was appended to the snapshot.
     hash: Option<Context>,
 }
 
@@ -247,12 +247,12 @@ impl Export {
         Some(bytes)
     }
 
-    /// Bytes of the database after the next piece. As in etcd, the hash does not count.
+    /// Bytes of the snapshot that remain to be sent after the next chunk. As in etcd, the final SHA-256 does not count.
     pub fn remaining_after_next(&self) -> u64 {
         self.remaining.saturating_sub(self.next_bytes().unwrap_or(0) as u64)
     }
 
-    /// Appends the next piece to `out`.
+    /// Appends the next chunk of the snapshot file to `out`. The last chunk is the SHA-256.
     pub fn write_next(&mut self, out: &mut BytesMut) {
         let Some(bytes) = self.next_bytes() else { return };
         if self.remaining == 0 {

@@ -36,7 +36,6 @@ pub mod wal;
 /// Why a file of etcd cannot be read. The caller adds the path.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// The operating system refuses to open or read the file.
     #[error(transparent)]
     Io(#[from] io::Error),
     /// An etcd has the file locked, and writes to it.
@@ -44,7 +43,7 @@ pub enum Error {
         "a running etcd uses this file: take a snapshot with `etcdctl snapshot save`, or stop that etcd"
     )]
     InUse,
-    /// The file is of another kind, or lacks its beginning.
+    /// The file is not a bbolt database of etcd, or its beginning is missing.
     #[error("not a database of etcd: {0}")]
     NotEtcd(String),
     #[error("cut short: {found} bytes, but its database has {expected}")]
@@ -61,7 +60,7 @@ pub enum Error {
     /// The checkpoint of the restored store cannot be written.
     #[error("write the checkpoint: {0}")]
     Write(io::Error),
-    /// `--bump-revision` would raise the revision beyond the limit.
+    /// `--bump-revision` would exceed the given revision, the highest that a restored store may have.
     #[error("the revision would be beyond {0}, the highest that a restored store may have")]
     BumpTooFar(u64),
     /// The file has no SHA-256 at its end.

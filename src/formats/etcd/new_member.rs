@@ -24,7 +24,7 @@ const HASH_BYTES: u64 = 32;
 /// Reasons why no data directory was made.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// The directory is not empty.
+    /// The path for the new data directory exists, and is not an empty directory.
     #[error("{} is not an empty directory: choose one that does not exist yet, or is empty", .0.display())]
     Taken(PathBuf),
     /// An I/O error, such as a full disk.
@@ -50,7 +50,7 @@ pub fn write(view: &View, owner: Owner, has_v2: bool, directory: &Path) -> Resul
     write_with(view, &raft, has_v2, directory)
 }
 
-/// Writes `directory` atomically, for a member that continues its cluster. `view` may have learners and removed members.
+/// Atomically writes an etcd data directory for a member of an existing cluster. `view` may have learners and removed members.
 pub fn write_with(
     view: &View,
     raft: &RaftState,

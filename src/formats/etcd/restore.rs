@@ -172,7 +172,7 @@ pub fn position(database: &Database, bump: u64) -> Result<Position, Error> {
     })
 }
 
-/// The revision of the last change.
+/// The highest revision in the database's bucket `key`, or 0 if that is empty or missing.
 fn newest(database: &Database) -> Result<Revision, Error> {
     let Some(bucket) = database.bucket(buckets::KEY.as_bytes())? else { return Ok(Revision(0)) };
     let Some((key, _)) = bucket.last()? else { return Ok(Revision(0)) };

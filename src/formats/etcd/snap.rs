@@ -81,7 +81,7 @@ impl Snapshot {
         Ok(Self { position, data })
     }
 
-    /// The file's bytes. `voters`: the cluster's members.
+    /// Encodes the snapshot as a `.snap` file, for a cluster with the member ids `voters` and no learners.
     pub fn encode(self, voters: Vec<u64>) -> Vec<u8> {
         self.encode_with(ConfState { voters, ..ConfState::default() })
     }
@@ -106,7 +106,7 @@ pub fn newest(
     positions: &[Position],
 ) -> Result<(Option<Snapshot>, Vec<Error>), Error> {
     let mut damaged = Vec::new();
-    // Terms never fall, so the greatest name is the newest.
+    // The names are `TERM-INDEX.snap` and terms never decrease, so reverse order tries the newest file first.
     for path in files(directory, |name| name.ends_with(SUFFIX))?.into_iter().rev() {
         match Snapshot::decode(map(&path)?) {
             Ok(snapshot) if positions.contains(&snapshot.position) => {

@@ -47,13 +47,13 @@ pub fn verify(database: &Database) -> Result<(), Error> {
 pub struct Status {
     /// CRC-32C of all buckets' names, keys and values.
     pub hash: u32,
-    /// The newest revision.
+    /// The revision of the newest key change in the database.
     pub revision: i64,
     /// Count of live keys.
     pub total_key: u64,
-    /// Bytes of all pages.
+    /// Size of the database's bbolt pages in bytes.
     pub total_size: u64,
-    /// The version of the format; empty before etcd 3.6.
+    /// etcd's storage version of the database, such as `3.6.0`; empty before etcd 3.6.
     pub version: String,
 }
 

@@ -106,10 +106,10 @@ pub(crate) struct Lessor<A> {
     clear: VecDeque<LeaseId>,
     /// Leases to be checkpointed.
     checkpoint: VecDeque<LeaseId>,
-    /// Requests that get a response when the lease's checkpoint is cleared, or the lease is revoked.
+    /// For each lease, the senders of requests that wait until its TTL checkpoint is cleared, or until it is revoked.
     waiting: BTreeMap<LeaseId, Vec<A>>,
     under_way: Option<UnderWay>,
-    /// Earliest time of the next proposal, after a failed one.
+    /// After a failed proposal: the earliest time at which the lessor proposes expiries or lease checkpoints again.
     propose_from: Option<Instant>,
     responses: Vec<(A, LeaseResponse)>,
     renewed: u64,
@@ -252,7 +252,7 @@ impl<A> Lessor<A> {
         std::mem::take(&mut self.responses)
     }
 
-    /// Number of renewals since the last call.
+    /// Returns the number of lease renewals since the last call, and resets it.
     pub(crate) fn take_renewed(&mut self) -> u64 {
         std::mem::take(&mut self.renewed)
     }
@@ -300,7 +300,7 @@ impl<A> Lessor<A> {
         self.checkpoint = self.leases.keys().copied().collect();
     }
 
-    /// Whether no checkpoint waits to be proposed or applied.
+    /// Whether no lease waits for a checkpoint of its remaining TTL, and no entry of the lessor is in flight.
     pub(crate) fn is_settled(&self) -> bool {
         self.under_way.is_none() && self.checkpoint.is_empty()
     }
@@ -342,7 +342,8 @@ impl<A> Lessor<A> {
         Some(batch)
     }
 
-    /// The leases whose checkpoints the next entry clears, and all its checkpoints. Clearing comes first: renewals wait for it.
+    /// Selects the TTL checkpoints for the next entry. Those that clear a stored TTL come first, because renewals wait for them.
+    /// Returns the ids of the cleared leases, and all selected checkpoints.
     fn next_checkpoints(&mut self, now: Instant) -> (Vec<LeaseId>, Vec<LeaseCheckpoint>) {
         let (mut cleared, mut checkpoints) = (Vec::new(), Vec::new());
         while checkpoints.len() < limits::LEASE_CHECKPOINTS_PER_ENTRY {

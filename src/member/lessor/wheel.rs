@@ -59,8 +59,8 @@ impl<T> Wheel<T> {
         self.nodes.remove(timer.0 as usize).item.expect("invariant: only heads have no item")
     }
 
-    /// Advances to `tick`, and adds the items of due timers to `due`. Looks at up to `timers_max` timers, and returns whether
-    /// there are more.
+    /// Advances the wheel to `tick`, and adds the payloads of expired timers to `due`. Returns true if it has stopped early,
+    /// after `timers_max` timers.
     pub(super) fn advance(&mut self, tick: u64, timers_max: usize, due: &mut Vec<T>) -> bool {
         let mut left = timers_max;
         loop {
@@ -121,7 +121,7 @@ impl<T> Wheel<T> {
         self.node(next).previous = previous;
     }
 
-    /// Moves all timers of the list with the head `ring` to the end of the list `REACHED`.
+    /// Moves all timers of the slot whose head node is `ring` to the end of the list `REACHED`, which `advance` works through.
     fn append_ring(&mut self, ring: u32) {
         let (first, last) = (self.node(ring).next, self.node(ring).previous);
         if first == ring {

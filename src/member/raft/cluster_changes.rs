@@ -35,7 +35,7 @@ impl ClusterChanges {
         self.versions.extend(entries.iter().filter_map(raise));
     }
 
-    /// The highest cluster version in the log.
+    /// The highest cluster version that a log entry sets, whether or not that entry is committed.
     pub(super) fn version(&self) -> Version {
         self.versions.iter().map(|(_, version)| *version).max().unwrap_or_default()
     }

@@ -71,7 +71,7 @@ pub struct Driver<D: Disk, P, R> {
     clock: Clock,
 }
 
-/// Loads the unapplied log entries into the window, and applies the committed ones. Returns the bytes of all loaded entries.
+/// Loads the unapplied log entries into memory (`window`), and applies the committed ones. Returns the bytes loaded.
 fn replay_log<D: Disk>(
     entries: &Entries<'_, D>,
     (committed, window_entries): (u64, usize),
@@ -109,7 +109,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Self::open_with_observer(options, log, recovered, store, None)
     }
 
-    /// Starts a member as [`Driver::open`] does. The observer also gets the entries from the log that it still needs.
+    /// Like [`Driver::open`], with an observer of applied entries. It first gets the entries in the log that it has missed.
     pub fn open_with_observer(
         options: &Options,
         mut log: Log<D>,
@@ -213,7 +213,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             tracing::warn!(%from, "rejected a forwarded proposal: {reason}");
             return Ok(());
         }
-        // Record only voters' commit indexes. A removed member leaves on them, and a learner could not inform the other voters.
+        // A removed member leaves once voters report its removal as committed. Learners do not count: they cannot inform voters.
         if self.node.raw.raft.prs().conf().voters().contains(message.from) {
             self.removal.record_commit(message.commit);
         }
@@ -349,8 +349,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(())
     }
 
-    /// A write that makes damage to the last entry recognizable, once the log has been idle for a while
-    /// ([`Log::sync_marker`]). To be run like any other write. Call this after each tick.
+    /// Once the log is idle, returns the write of a [sync marker](Log::sync_marker), so that damage to the last entry is not
+    /// taken for a torn write. Call this after each tick, and run the result like any other log write.
     pub(crate) fn write_sync_marker(&mut self) -> Option<Write> {
         self.writer.write_sync_marker(self.clock.now)
     }
@@ -387,7 +387,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.state.store().applied()
     }
 
-    /// The log, for the preparation of its segments.
+    /// The write-ahead log, so that the caller can prepare its next segment file.
     pub fn log(&mut self) -> &mut Log<D> {
         &mut self.writer.log
     }
@@ -397,7 +397,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.state.store()
     }
 
-    /// The applied table of members.
+    /// The cluster's members as of the last applied entry.
     pub fn members(&self) -> &Members {
         self.state.store().members()
     }

@@ -34,11 +34,11 @@ pub(crate) const HARD_STATE_BYTES: usize = 24;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("the log's {} cannot be read: {what}{}", name(*index), if *is_newer { format!(": {NEWER}") } else { String::new() })]
 pub struct MalformedRecord {
-    /// Index of the entry; 0 for the hard state.
+    /// Index of the raft entry that cannot be decoded; 0 if the malformed record is the hard state.
     pub index: u64,
     /// A description of the record's defect, for the error message.
     pub what: &'static str,
-    /// Whether a newer release can read the record.
+    /// Whether the log record has an unknown kind, which suggests that a newer release wrote it.
     pub is_newer: bool,
 }
 
@@ -46,7 +46,7 @@ fn name(index: u64) -> String {
     if index == 0 { "hard state".to_owned() } else { format!("entry {index}") }
 }
 
-/// Makes an entry that no member has proposed: a change of the members if `batch` has one, and otherwise a normal entry.
+/// Wraps `batch` in a raft entry without a proposer, as for etcd's imported log. A membership change becomes a ConfChange entry.
 ///
 /// # Errors
 /// The batch is invalid.

@@ -103,7 +103,7 @@ impl ReconfigCheck<'_> {
         Ok(())
     }
 
-    /// The number of voters except `without`, and how many of them have ever started.
+    /// Returns `(voters, voters that have ever started)`. The member `without` is left out of both counts.
     fn count(&self, without: Option<MemberId>) -> (usize, usize) {
         let counted =
             || self.members.voters().filter(move |voter| Some(MemberId(voter.id)) != without);

@@ -16,7 +16,7 @@ use urd_base::limits::{self, RECEIVED_NUMBER_MAX};
 #[error("{0}")]
 pub struct Invalid(pub &'static str);
 
-/// The raft message in a frame. Its entries share the received memory. `None` if only a later version knows its type.
+/// Decodes and checks a peer's raft message, without copying its entries. `None` if only a later release knows its type.
 pub fn decode(body: &Bytes, from: MemberId, to: MemberId) -> Result<Option<Message>, Invalid> {
     let message: Message = match protobuf::Message::parse_from_carllerche_bytes(body) {
         Ok(message) => message,

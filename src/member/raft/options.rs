@@ -5,10 +5,10 @@ use urd_base::limits;
 
 /// Default limit of unacknowledged append messages to one member.
 const APPENDS_IN_FLIGHT: usize = 64;
-/// Bytes of committed entries that raft-rs returns at once.
+/// Default limit of the bytes of committed entries in one raft-rs `Ready`.
 const APPLY_BYTES_PER_READY: usize = 4 << 20;
 
-/// Identity, timeouts and limits of a member.
+/// Settings of the raft driver: this member's id, timeouts in ticks, and size limits.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub member: MemberId,
@@ -31,7 +31,7 @@ pub struct Options {
     pub flow: Flow,
 }
 
-/// Limits of messages and of applied data. Each limit allows at least one entry. Tests choose smaller ones.
+/// Limits of raft's append messages and of the committed entries per `Ready`. Each allows at least one entry. Tests lower them.
 #[derive(Clone, Copy, Debug)]
 pub struct Flow {
     /// Most bytes of entries in one append message.

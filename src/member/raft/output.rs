@@ -12,7 +12,7 @@ use super::pending::UnknownOutcome;
 
 /// A write to the log, for the caller to run.
 pub struct Write {
-    /// Bytes of data in the write's entries.
+    /// Total payload bytes of the raft entries in this WAL write.
     pub bytes: usize,
     /// Runs the write. The result goes to [`Driver::write_completed`](super::Driver::write_completed).
     pub done: Pin<Box<dyn Future<Output = Result<Completed, WriteError>>>>,
@@ -20,7 +20,7 @@ pub struct Write {
 
 /// Effects of one [`Driver::advance`](super::Driver::advance). The caller handles them in the order of the fields.
 pub struct Output<P, R> {
-    /// Messages to send now.
+    /// Raft messages that the caller must send to peers now.
     pub messages: Vec<Message>,
     /// Snapshots to send, each with the message that announces it. The results go to
     /// [`Driver::report_snapshot`](super::Driver::report_snapshot).
@@ -29,11 +29,11 @@ pub struct Output<P, R> {
     pub write: Option<Write>,
     /// Applied proposals of this member, with an outcome for each request.
     pub outcomes: Vec<(P, Vec<Outcome>)>,
-    /// Outcomes of other applied entries, such as proposals of other members.
+    /// Outcomes of the applied entries that no proposal of this member waits for, such as those of other members.
     pub other_outcomes: Vec<Vec<Outcome>>,
-    /// Changes of leases by applied entries of all members.
+    /// Lease grants, revocations and other lease changes in the applied entries, whichever member proposed them.
     pub lease_changes: Vec<LeaseChange>,
-    /// Logins, and changes that end tokens, by applied entries of all members. Entries from before the start are skipped.
+    /// Logins and token invalidations in the applied entries, except in those that were in the log when this member started.
     pub auth_changes: Vec<auth::Change>,
     /// Whether an applied entry changed the table of members.
     pub members_changed: bool,

@@ -28,7 +28,7 @@ pub(super) struct ProposalId {
 }
 
 impl ProposalId {
-    /// Size of an encoded id.
+    /// Size of a proposal id as it is encoded in an entry's context.
     pub(super) const BYTES: usize = 24;
 
     /// Encodes the id for the context of an entry.
@@ -159,7 +159,7 @@ impl<P> Pending<P> {
         self.expire(u64::MAX)
     }
 
-    /// Number of proposals that wait.
+    /// Number of this member's proposals that wait for their outcome.
     pub(super) fn len(&self) -> usize {
         self.waiting.len()
     }

@@ -29,7 +29,7 @@ pub(super) struct ReadIndex<R> {
 #[derive(Debug)]
 struct Unconfirmed<R> {
     context: Vec<u8>,
-    /// The tick at which the request was made.
+    /// The raft tick at which the read index was requested, for the timeout.
     tick: u64,
     readers: Vec<R>,
 }
@@ -41,7 +41,7 @@ impl<R> ReadIndex<R> {
         Self { member, start_id, floor, last_sequence: 0, requests, confirmed }
     }
 
-    /// Adds a request for `readers`, made at `tick`. Returns its context for raft-rs.
+    /// Registers one read index request for all `readers`, made at `tick`. Returns the unique context to pass to raft-rs.
     pub(super) fn request(&mut self, tick: u64, readers: Vec<R>) -> Vec<u8> {
         self.last_sequence += 1;
         let numbers = [self.member.0, self.start_id, self.last_sequence];
@@ -70,7 +70,7 @@ impl<R> ReadIndex<R> {
         }
     }
 
-    /// Returns the readers of unconfirmed requests made before `tick`, for a new request.
+    /// Drops the unconfirmed read index requests made before `tick`. Returns their readers, which need a new request.
     pub(super) fn expire(&mut self, tick: u64) -> Vec<R> {
         let mut readers = Vec::new();
         while let Some(request) = self.requests.pop_front_if(|request| request.tick < tick) {

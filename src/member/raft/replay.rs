@@ -103,9 +103,9 @@ pub fn replay_all<D: ReadDisk>(
     Ok(())
 }
 
-/// Passes the entries after the store's last one, up to `last`, to `take`.
+/// Calls `take` for each log entry that `store` has not applied yet, up to index `last`.
 ///
-/// While `take` gets one lot of entries, another thread requests the pages of the next lot from the disk. The kernel reads no
+/// While `take` gets one group of entries, another thread prefetches the store's pages for the next group. The kernel reads no
 /// other pages ahead meanwhile: if the files are larger than the memory, they would push out those that are needed.
 pub(super) fn replay<D: ReadDisk>(
     entries: &Entries<'_, D>,
@@ -143,7 +143,7 @@ pub(super) fn replay<D: ReadDisk>(
     Ok(())
 }
 
-/// Requests the pages that `entries` need. Skips an invalid entry, which fails when it is applied.
+/// Prefetches the store's pages that applying `entries` will read. Skips an invalid entry, which fails when it is applied.
 fn request_pages(view: &View, entries: &[Entry]) {
     for batch in entries.iter().filter_map(|entry| Batch::decode(batch_bytes(entry.clone())).ok()) {
         view.request_leaves(batch.commands());
@@ -174,14 +174,14 @@ pub(super) fn check_next(store: &Store, entry: &Entry) -> Result<(), Fatal> {
 
 /// Receives all applied entries, for the archive.
 pub trait ApplyObserver {
-    /// An entry was applied. `revision` is the store's revision after it, if known.
+    /// Called for each applied raft entry. `revision` is the store's revision after it, if known.
     fn applied(&mut self, index: Index, term: Term, revision: Option<Revision>, batch: Bytes);
 
-    /// The first entry that the log must keep, because the observer would need it after a crash.
+    /// The first entry that the log must keep, because the archive would need it after a crash.
     fn needed(&self) -> Option<Index>;
 }
 
-/// Passes the entry that `store` has applied last to the observer, if there is one.
+/// Reports `entry`, which `store` has just applied, to `observer` (the archive), if there is one.
 pub(super) fn observe(store: &Store, entry: &Entry, observer: &mut Option<Box<dyn ApplyObserver>>) {
     if let Some(observer) = observer {
         // Cloning the entry is cheap: its data is reference-counted.
@@ -190,7 +190,7 @@ pub(super) fn observe(store: &Store, entry: &Entry, observer: &mut Option<Box<dy
     }
 }
 
-/// Passes the already applied entries that the observer still needs to it. Does nothing if the log lacks one of them.
+/// Gives `observer` (the archive) the already applied entries that it still needs. Does nothing if the log lacks one of them.
 pub(super) fn observe_applied<D: ReadDisk>(
     entries: &Entries<'_, D>,
     store: &Store,

@@ -36,7 +36,7 @@ impl Upgrade {
         members: &Members,
         highest: impl Fn(MemberId) -> Option<Version>,
     ) -> Option<Version> {
-        // An upgrade without the voters that never started needs a connected quorum: those voters may be refused afterwards.
+        // Raising the cluster version may lock out voters that never started, so the connected voters alone must be a quorum.
         let voters = members.conf().0;
         let has_quorum =
             2 * voters.iter().filter(|id| highest(**id).is_some()).count() > voters.len();

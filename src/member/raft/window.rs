@@ -12,8 +12,8 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 /// The unapplied entries and the newest applied ones, which raft-rs reads from memory.
 #[derive(Debug, Default)]
 pub(super) struct Window {
-    /// Index and term of the entry before the window; (0, 0) at the start of the log.
-    /// Invariant: `entries[i].index == base.0 + 1 + i`.
+    /// Index and term of the entry before the first one in memory; (0, 0) at the start of the log. Invariant: `entries[i].index
+    /// == base.0 + 1 + i`.
     base: (u64, u64),
     entries: VecDeque<Entry>,
     /// Bytes of data in `entries`.
@@ -82,7 +82,7 @@ impl Window {
         self.initial = RaftState::new(hard_state, conf_state);
     }
 
-    /// Bytes of data in the entries.
+    /// Total size of the data of the raft entries that are kept in memory.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }

@@ -4,7 +4,7 @@ use urd_base::ids::Index;
 use urd_engine::Failure;
 use urd_wal::Position;
 
-/// The files of a member.
+/// The directories of the store and the log that a repair works on, and what is known about that log.
 pub struct Files<D> {
     pub store: D,
     pub log: D,

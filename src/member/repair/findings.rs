@@ -30,12 +30,12 @@ pub(super) enum LogState {
     Partial { tail: Tail, damage: String },
     /// The log's end is damaged or cannot be trusted, so votes or acknowledged entries may be lost.
     Lost { damage: String },
-    /// The log was lost or incomplete, and a fresh snapshot has replaced the store. A new log begins after it.
+    /// The raft log was lost or incomplete, and a fresh snapshot from the leader has replaced the store. A new log follows it.
     Renewed,
 }
 
 impl LogState {
-    /// The lowest index that a snapshot needs to connect to the log. `None` if no part of the log can be kept.
+    /// The lowest snapshot index that leaves no gap before the raft log's intact entries. `None` if no entries can be kept.
     pub(super) fn floor(&self) -> Option<Index> {
         match self {
             Self::Sound { base } => Some(*base),
@@ -54,7 +54,7 @@ impl LogState {
         }
     }
 
-    /// The snapshots to ask for, the cheapest first. A leader's is preferred, since the leader keeps the entries after it.
+    /// The snapshots to request from peers for a repair, cheapest first. The leader's is preferred: it keeps the later entries.
     pub(super) fn snapshots(&self) -> Vec<Wanted> {
         let of = |floor| [true, false].map(|of_leader| Wanted::Snapshot { floor, of_leader });
         // A damaged log may need a fresh snapshot as the last resort: its intact end may be uncommitted and begin after the end
@@ -63,7 +63,7 @@ impl LogState {
         self.floor().into_iter().flat_map(of).chain(fresh).collect()
     }
 
-    /// The entries and hard state with which the log is rewritten. `None` if the old log stays.
+    /// The entries and hard state with which the repair rewrites the raft log. `None` if the log is not rewritten.
     pub(super) fn replacement(&self, store: Stamp) -> Option<Tail> {
         match self {
             Self::Sound { .. } | Self::Lost { .. } => None,
@@ -89,7 +89,7 @@ impl Findings {
         (!all.is_empty()).then(|| all.join("; "))
     }
 
-    /// The damage, and what is missing for its repair.
+    /// A message for the operator: the damage to this member's files, and the data that no peer has sent yet to repair it.
     pub(super) fn lacks(&self) -> String {
         let missing = match (&self.log, &self.store, self.lost_revision) {
             (LogState::Lost { .. }, ..) => {
@@ -183,7 +183,7 @@ async fn examine_log<D: Disk>(
                 .map(drop)
                 .map_err(|it| it.to_string())
         }
-        // A log without a hard state beside a damaged store counts as lost: a member writes a term before its first checkpoint.
+        // The store is damaged and the log has no hard state, so the log was lost: a term is written before the first checkpoint.
         None if log.hard_state().is_none() => Err("the log is missing".to_owned()),
         _ if log.checked().segments == 0 => Err("the log is missing".to_owned()),
         _ => Ok(()),

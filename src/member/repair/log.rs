@@ -14,7 +14,7 @@ use super::pieces::{Wanted, term_of};
 
 #[derive(Clone)]
 pub(super) struct Tail {
-    /// The index before the first entry of the log's intact end.
+    /// The raft index just before the first entry of the damaged log's intact tail.
     pub(super) base: u64,
     /// The entries after `base`, encoded as in the log.
     entries: VecDeque<Bytes>,
@@ -34,15 +34,15 @@ impl Tail {
         term_of(self.entries.front()?)
     }
 
-    /// The lowest snapshot index that the log's intact end certainly continues or contradicts. It is `base + 1` if the entry at
-    /// `base` is not known to be committed, since another leader may have replaced that entry.
+    /// The lowest snapshot index for which it is certain whether the damaged log's intact tail continues the snapshot. It is
+    /// `base + 1` if the entry at `base` is not known to be committed, since another leader may have replaced that entry.
     pub(super) fn floor(&self) -> Index {
         let is_certain = self.entries.is_empty() || self.hard_state.commit >= self.base;
         Index(self.base + u64::from(!is_certain))
     }
 
     pub(super) fn follows(&self, store: Stamp) -> bool {
-        // The log's intact end continues a store at `base` if its first entry has the store's term: one leader appended both.
+        // The tail also continues a store that ends just before it, if both entries have the same term: one leader appended them.
         store.index >= self.floor()
             || store.index.0 == self.base && self.first_term() == Some(store.term)
     }
@@ -53,7 +53,8 @@ impl Tail {
         Some(Wanted::EntryBefore { index: Index(self.base + 1), term })
     }
 
-    /// Puts an encoded entry before the first one. Returns false, and changes nothing, if its term or index rules that out.
+    /// Extends the log's intact tail backwards by one encoded entry. Returns false, and changes nothing, if the entry's term is
+    /// unreadable or higher than its successor's, or if the tail already begins at index 1.
     pub(super) fn prepend(&mut self, payload: Bytes) -> bool {
         let is_valid =
             self.base > 0 && term_of(&payload).is_some_and(|it| Some(it) <= self.first_term());

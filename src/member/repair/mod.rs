@@ -53,8 +53,8 @@ pub trait Surroundings {
 
     /// The ids of the cluster's other members, which the repair may ask for data.
     fn peers(&self) -> Vec<MemberId>;
-    /// Whether the others may still be electing a leader, for instance in place of this member. The repair waits meanwhile:
-    /// only a leader keeps the entries after its snapshot, and without them a second snapshot follows.
+    /// Whether the other members may still be electing a leader, for instance to replace this one. The repair waits meanwhile:
+    /// only a leader keeps the entries after a snapshot that it sends, and without them a second snapshot is needed.
     fn expects_leader(&self) -> bool;
     /// Asks `peer` for `wanted`. `None` if the peer does not have it, or does not respond.
     fn request(&self, peer: MemberId, wanted: Wanted) -> impl Future<Output = Option<Bytes>>;
@@ -82,7 +82,7 @@ impl<D: Disk> Repair<D> {
         Ok(Self { files, findings, pieces, missing: None, replacements })
     }
 
-    /// The damage that is not repaired yet.
+    /// Describes the damage in the member's files that is not repaired yet. `None` if there is none.
     pub fn damage(&self) -> Option<String> {
         self.findings.describe()
     }
@@ -92,7 +92,7 @@ impl<D: Disk> Repair<D> {
         Rc::clone(&self.pieces)
     }
 
-    /// Asks each other member once for what is missing. After a success the member can start.
+    /// Tries once to replace the damaged parts of log and store with data of other members. After `Ok` the member can start.
     pub async fn attempt(&mut self, around: &impl Surroundings<Disk = D>) -> Result<(), Setback> {
         self.fill_log(around).await;
         let expects_leader = around.expects_leader();
@@ -182,7 +182,7 @@ impl<D: Disk> Repair<D> {
         Ok(false)
     }
 
-    /// Builds a damaged store anew, if the other members have the records that it lacks.
+    /// Rebuilds a damaged store from its history, if other members can supply the records that are unreadable here.
     async fn rebuild(&mut self, around: &impl Surroundings) -> Result<(), Setback> {
         let is_useful = self.findings.store.is_err() && self.findings.log.floor().is_some();
         let Some(salvage) = self.pieces.store.clone().filter(|_| is_useful) else { return Ok(()) };

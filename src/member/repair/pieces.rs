@@ -16,7 +16,7 @@ pub enum Wanted {
     Change(ChangeId),
     /// The entry before the one with this index and term.
     EntryBefore { index: Index, term: Term },
-    /// A snapshot that has the entry at `floor`. The response is an [`Offer`].
+    /// Requests a snapshot at index `floor` or later; with `of_leader`, only from the leader. The response is an [`Offer`].
     Snapshot { floor: Index, of_leader: bool },
     /// A snapshot with an entry that the leader appends now, after the requester has lost its data. The response is an [`Offer`].
     FreshSnapshot,
@@ -87,14 +87,14 @@ impl Pieces {
     }
 }
 
-/// Finds the predecessor of the entry with `index` and `term`. `get` reads from consecutive entries of any member's log.
+/// The encoded raft entry before the one with `index` and `term`. `get` reads by index from a gapless part of any member's log.
 pub(super) fn entry_before(
     get: impl Fn(u64) -> Option<Bytes>,
     index: Index,
     term: Term,
 ) -> Option<Bytes> {
     let before = get(index.0.checked_sub(1)?)?;
-    // The predecessor is the right one if it, or the entry after it, has `term`: a leader never replaces its own entries.
+    // `before` matches the requester's log if it, or the entry after it, has `term`: a leader never replaces its own entries.
     let is_of_term = |payload: &[u8]| term_of(payload) == Some(term);
     (is_of_term(&before) || get(index.0).is_some_and(|it| is_of_term(&it))).then_some(before)
 }

@@ -10,12 +10,12 @@ use super::pieces::{Offer, Wanted, entry_before};
 use crate::waiters::MemberDriver;
 use crate::world::World;
 
-/// Snapshots that were offered and are not sent yet: one for each member at most.
+/// Snapshots that were promised to members under repair and are not sent yet: at most one for each member.
 #[derive(Default)]
 pub(crate) struct Orders(BTreeMap<MemberId, Offer>);
 
 impl Orders {
-    /// The response to `to`, a member under repair. `None` if this member does not have what is wanted.
+    /// Answers the request of `to`, a member under repair, for a key change, a log entry or a snapshot. `None` if unavailable.
     pub(crate) fn serve<D: Disk>(
         &mut self,
         driver: &mut MemberDriver<D>,
@@ -40,7 +40,7 @@ impl Orders {
         Some(offer.encode())
     }
 
-    /// Sends the offered snapshots whose entries are published.
+    /// Sends each snapshot promised to a member under repair, once this member's published view has reached the promised index.
     pub(crate) fn send<W: World>(&mut self, world: &W, driver: &mut MemberDriver<W::Disk>) {
         let (applied, term) = (driver.published().applied(), driver.node().term());
         let is_over = |_: &MemberId, it: &mut Offer| it.index <= applied || it.term != term;

@@ -77,7 +77,7 @@ impl<M: Member> Follower<M> {
         Ok(Download { database, _file: temporary })
     }
 
-    /// Copies all data of a snapshot.
+    /// Copies the users, leases and keys of a downloaded etcd snapshot into this cluster, by proposing them to raft.
     pub(super) async fn copy(&self, download: &Download) -> Result<(), Interruption> {
         let (begun, database) = (Instant::now(), &download.database);
         let position = restore::position(database, 0)?;
@@ -127,7 +127,7 @@ impl<M: Member> Follower<M> {
         Ok(())
     }
 
-    /// Replaces the users and roles by those of a snapshot.
+    /// Replaces this cluster's users and roles by those in a snapshot of etcd.
     pub(super) async fn copy_users(&self, database: &Database) -> Result<(), Interruption> {
         let (is_enabled, revision) = restore::auth(database)?;
         let users = Users {
@@ -144,7 +144,7 @@ impl<M: Member> Follower<M> {
         self.member.view().mirror().copied().ok_or(Interruption::Phase)
     }
 
-    /// Removes all copied data, in several entries.
+    /// Removes the data that this cluster has copied from etcd. The work is spread over several raft entries.
     pub(super) async fn clear(&self) -> Result<(), Interruption> {
         let view = self.member.view();
         let mut proposals = Proposals::new(&self.member);

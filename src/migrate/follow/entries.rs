@@ -10,7 +10,7 @@ use urd_store::mirror::{Change, Changes};
 
 /// Most bytes of copied changes in one raft entry, unless a single revision is larger.
 const ENTRY_BYTES: usize = 1 << 20;
-/// Approximate size of the raft entries into which a very large revision is split.
+/// Approximate size of each raft entry when the copied changes of one etcd revision are split over several.
 const PART_BYTES: usize = 8 << 20;
 /// Largest encoded size of a change, without key and value.
 const CHANGE_BYTES: usize = 48;
@@ -20,7 +20,7 @@ const CHANGE_BYTES_MAX: usize = REQUEST_BYTES_MAX - 256;
 #[derive(Debug, Default)]
 pub struct Entries {
     after: i64,
-    /// The revision of the last change that was added.
+    /// etcd's revision of the newest key change that was added for copying.
     last: i64,
     /// The newest revision that etcd has reported.
     source_revision: i64,
@@ -44,7 +44,7 @@ impl Entries {
         self.source_revision = self.source_revision.max(revision);
     }
 
-    /// Adds a change, in the order of revisions.
+    /// Buffers a key change copied from etcd, and finishes raft entries as they fill up. Changes must come in revision order.
     pub fn add(&mut self, change: Change) {
         let bytes = change.key.len() + change.value.len() + CHANGE_BYTES;
         if self.last != change.revision {
@@ -84,7 +84,7 @@ impl Entries {
         }
     }
 
-    /// Marks the last revision as complete, and creates an entry with the remaining changes.
+    /// Flushes the buffered key changes into a raft entry. All changes of their newest revision must have been added.
     pub fn end(&mut self) {
         if !self.changes.is_empty() || self.part > 0 {
             self.make(false);

@@ -41,7 +41,7 @@ use super::is_empty;
 const UNDER_WAY_MAX: usize = 4;
 /// How often the task that copies from etcd checks whether this member is the leader.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// Number of checks (30 s in all) that may find the cluster version too low for a migration before a warning is logged.
+/// A migration that waits for a higher cluster version logs a warning after this many polls (30 s in all).
 const VERSION_WAITS: u32 = 300;
 /// Pauses after errors: the first one, and the limit up to which it doubles.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
@@ -66,7 +66,7 @@ pub trait Member: Send + Sync + 'static {
     /// Reports how many leases are kept from expiring because etcd may renew them. 0 when this member stops leading.
     fn record_held(&self, leases: usize);
 
-    /// Reports the number of watchers at etcd after the switch. 0 when this member stops leading.
+    /// Reports how many watchers etcd still has after the migration switched to this cluster. 0 when this member stops leading.
     fn record_watchers(&self, watchers: i64);
 }
 
@@ -167,7 +167,7 @@ struct Follower<M> {
     checked_lease: Cell<i64>,
 }
 
-/// The result of work that only an interruption ends.
+/// Return type of the migration's loops, which never succeed: they run until an `Interruption`.
 type Endless = Result<std::convert::Infallible, Interruption>;
 
 impl<M: Member> Follower<M> {
@@ -225,7 +225,7 @@ impl<M: Member> Follower<M> {
         self.propose_all([Step::Begin(Begin { cluster_id })]).await
     }
 
-    /// Proposes steps one after another, and waits until they are applied.
+    /// Proposes migration steps to raft in order, and waits until all are applied.
     async fn propose_all(&self, steps: impl IntoIterator<Item = Step>) -> Result<(), Interruption> {
         let mut proposals = Proposals::new(&self.member);
         for step in steps {
@@ -235,7 +235,7 @@ impl<M: Member> Follower<M> {
     }
 }
 
-/// Proposals in progress, in order.
+/// The migration's raft proposals that have no outcome yet, the oldest first.
 struct Proposals<'a, M> {
     member: &'a M,
     under_way: VecDeque<oneshot::Receiver<Result<(), String>>>,
@@ -271,7 +271,7 @@ impl<'a, M: Member> Proposals<'a, M> {
         Ok(())
     }
 
-    /// Waits for the outcome of the oldest proposal. The future can be dropped without losing the outcome.
+    /// Waits until the migration's oldest pending proposal is applied or refused. Dropping the future does not lose the outcome.
     async fn next(&mut self) -> Result<(), Interruption> {
         let Some(first) = self.under_way.front_mut() else { return Ok(()) };
         let outcome = first.await;

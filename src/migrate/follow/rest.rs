@@ -26,14 +26,14 @@ use super::{Endless, Follower, Interruption, LOOK_INTERVAL, Member};
 
 /// Shortest time between two comparisons of compactions, leases and users with etcd's.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Comparisons with etcd are a second further apart per this many leases, so that listing the leases does not load etcd.
+/// The interval between comparisons with etcd grows by a second per this many leases, since listing them loads etcd.
 const LEASES_PER_SECOND: usize = 10_000;
-/// How long a watch may be silent while etcd has newer revisions.
+/// The watch that copies etcd's changes counts as broken if it delivers nothing for this long while etcd has newer revisions.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Largest database of an etcd 3.4 that is downloaded again during the switch. Only a snapshot shows changed passwords, and
-/// etcd's writes are stopped during the download.
+/// Largest etcd 3.4 database that is downloaded again at the end of a migration, to copy changed passwords. Only a snapshot shows
+/// them, and etcd's writes are stopped during the download.
 const PASSWORDS_DB_BYTES_MAX: i64 = 64 << 20;
-/// Number of copied leases whose TTLs are compared with etcd's at a time: `[regularly, at the switch]`.
+/// Number of copied leases whose TTLs one comparison with etcd checks: `[a regular comparison, the migration's last one]`.
 const TTLS_COMPARED: [usize; 2] = [64, 512];
 const LEASES_PER_ENTRY: usize = 10_000;
 
@@ -74,7 +74,7 @@ impl<M: Member> Follower<M> {
             let leases = ttls(&self.member.view()).len();
             let more = u64::try_from(leases / LEASES_PER_SECOND).unwrap_or(u64::MAX);
             due = Instant::now() + INTERVAL + Duration::from_secs(more);
-            // The comparison with etcd counts as final only if the same attempt to switch is still in progress.
+            // This comparison is not final if the switch from etcd to this cluster was begun anew while it ran.
             let is_same = is_last && self.unsettled_switch() == switch;
             if is_same && has_all_leases && copied >= newest {
                 self.propose_all([Step::Settled(Settled {})]).await?;
@@ -82,7 +82,7 @@ impl<M: Member> Follower<M> {
         }
     }
 
-    /// The number of the latest attempt to switch from etcd. `None` once its final comparison has found no difference.
+    /// Sequence number of the latest attempt to switch from etcd to this cluster. `None` once the copy is confirmed complete.
     fn unsettled_switch(&self) -> Option<u32> {
         let view = self.member.view();
         view.mirror().filter(|mirror| !mirror.is_settled).map(|mirror| mirror.switches)
@@ -171,7 +171,7 @@ impl<M: Member> Follower<M> {
         self.copy_users(&snapshot.database).await
     }
 
-    /// Whether there are passwords, and the database is small enough to download it while etcd's writes are stopped.
+    /// Whether there are users, and etcd's database is small enough to download for their passwords while writes are stopped.
     async fn can_compare_passwords(&self, view: &View) -> Result<bool, Interruption> {
         if view.auth().users().next().is_none() {
             return Ok(false);

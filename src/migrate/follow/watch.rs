@@ -21,7 +21,7 @@ use super::{Endless, Follower, Interruption, LOOK_INTERVAL, Member, Proposals};
 
 /// The key `\0`. As both the key and the range end of a request, it selects all keys.
 const ALL_KEYS: &[u8] = &[0];
-/// Bytes of changes that are gathered before they are proposed.
+/// Once the changes received from etcd reach this size, no further watch responses are batched with them.
 const GATHERED_BYTES: usize = 1 << 20;
 
 impl<M: Member> Follower<M> {
@@ -116,7 +116,7 @@ impl<M: Member> Follower<M> {
         }
     }
 
-    /// Whether `revision` was not compacted.
+    /// Whether etcd can still read `revision`. False if etcd has compacted it.
     pub(super) async fn is_readable(&self, revision: i64) -> Result<bool, tonic::Status> {
         match self.range(revision).await {
             Ok(_) => Ok(true),
@@ -137,13 +137,13 @@ impl<M: Member> Follower<M> {
     }
 }
 
-/// Collects the changes of watch responses into entries.
+/// Batches the key changes from etcd's watch responses into raft entries for this cluster.
 struct Gathering {
     proposed: i64,
     last: (i64, u32),
     /// The last response was a fragment: the next one may continue its revision.
     is_fragment: bool,
-    /// etcd's newest revision as of the last response.
+    /// etcd's newest revision, according to its last watch response.
     source: i64,
     /// Number of revisions in the last watch response, counted over all of its fragments.
     revisions: usize,
@@ -213,12 +213,12 @@ impl Gathering {
         Ok(())
     }
 
-    /// Whether there are changes to propose, and the last revision is complete.
+    /// Whether changes from etcd wait to be proposed, and no fragment of their last revision is still to arrive.
     fn has_whole_revisions(&self) -> bool {
         self.last.0 > self.proposed && !self.is_fragment
     }
 
-    /// The entries that can be proposed now.
+    /// Takes the changes that were received from etcd, divided into raft entries to propose.
     fn entries(&mut self) -> impl Iterator<Item = Changes> {
         self.entries.end();
         (self.proposed, self.bytes) = (self.last.0, 0);

@@ -122,7 +122,7 @@ impl<S: Service> Shared<S> {
             Busy { connections: Rc::clone(&self.connections), control: Rc::clone(&self.control) };
         let memory = &self.connections.options().memory;
         response.map(|body| match body {
-            // With a complete body, the connection's idle timeout starts at once. A streamed body keeps it busy.
+            // A complete response body lets the idle timeout start at once. Only a streamed one keeps the connection marked busy.
             Body::Whole(bytes) => {
                 Sending { body: Body::Whole(counted(memory, bytes)), _busy: None }
             }
@@ -188,14 +188,15 @@ impl Pieces for IncomingPieces {
     }
 }
 
-/// Receives a body of at most `bytes_max`, which counts in the memory budget until it is dropped. The error is the response.
+/// Reads a request's whole body, up to `bytes_max`, and charges it to `memory` until dropped. `Err` is the HTTP response to send.
 async fn whole(
     request: Request<Incoming>,
     bytes_max: usize,
     memory: &Arc<Memory>,
 ) -> Result<Request<Bytes>, Response<Bytes>> {
     let (parts, mut body) = request.into_parts();
-    // The body so far; `None` after a refusal. The rest is still read, or a client that is sending would miss the response.
+    // The request body so far; `None` once memory pressure refuses it. The rest is still read, or a client that is still sending
+    // would miss the error response.
     let mut kept = Some(BytesMut::new());
     let (mut held, mut bytes) = (Held::new(Arc::clone(memory)), 0);
     while let Some(frame) = body.frame().await {

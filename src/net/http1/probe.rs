@@ -24,7 +24,7 @@ pub struct Client(Rc<RefCell<Wire>>);
 struct Wire {
     received: Vec<u8>,
     is_closed: bool,
-    /// The server's task, while it waits for bytes.
+    /// Wakes the server's task when it waits for bytes from the simulated client.
     reader: WakerSlot,
     sent: Vec<u8>,
 }
@@ -42,7 +42,7 @@ impl Client {
         wire.reader.wake();
     }
 
-    /// The bytes that the server has sent since the last call.
+    /// Removes and returns the bytes that the server has sent to this simulated client.
     #[must_use]
     pub fn take(&self) -> Vec<u8> {
         std::mem::take(&mut self.0.borrow_mut().sent)

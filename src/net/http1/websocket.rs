@@ -41,7 +41,7 @@ const HANDSHAKE_ID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 const WAITING_REQUESTS_MAX: usize = 16;
 /// Bytes of requests that may wait for the service before the server reads no more.
 const WAITING_BYTES_MAX: usize = 64 * 1024;
-/// The head of a client's ping or pong, with its mask.
+/// Size of the frame header of a client's ping or pong, including the masking key.
 const CONTROL_HEAD_BYTES: usize = 6;
 /// Size of a websocket's read buffer, and of its write buffer.
 const BUFFER_BYTES: usize = 4096;

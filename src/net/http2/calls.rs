@@ -48,7 +48,7 @@ pub(in crate::net) struct Calls {
     woken: Cell<bool>,
     /// Some stream waits to send, and must be woken once the connection has queued few enough bytes.
     waiting: Cell<bool>,
-    /// Complete requests wait for the connection's limits, so the end of a call must wake the connection's task.
+    /// Whether received requests wait because the connection is at its limits. If so, the end of a call must wake its task.
     pub(super) parked: Cell<bool>,
 }
 
@@ -140,7 +140,7 @@ impl Calls {
         }
     }
 
-    /// Creates the call for the service.
+    /// Builds the `Call` that passes the gRPC request in slot `key` to the service, and counts it in the connection's limits.
     pub(super) fn start(
         self: &Rc<Self>,
         key: usize,
@@ -346,12 +346,12 @@ impl Expire for Calls {
 struct Slot {
     calls: Rc<Calls>,
     key: usize,
-    /// The code of the response, for the statistics.
+    /// The gRPC status code under which the metrics count this call. `None` until the service responds.
     code: Option<Code>,
 }
 
 impl Slot {
-    /// The status code for the statistics: `code`, or [`Code::Cancelled`] if the caller no longer waits for a response.
+    /// The gRPC code to count in the metrics: `code`, or [`Code::Cancelled`] if the client no longer waits for a response.
     fn delivered(&self, code: Code) -> Code {
         if self.calls.session().awaits_response(self.key) { code } else { Code::Cancelled }
     }

@@ -25,7 +25,7 @@ pub(super) enum Target {
     Call(Method, Metadata),
     /// An invalid gRPC call, with the HTTP status that Go's gRPC uses.
     Refused(StatusCode, Status),
-    /// The path of a gRPC method without gRPC's content type.
+    /// A request for a gRPC method's path without gRPC's content type. It gets HTTP status 415.
     Unsupported,
     Http(Box<Parts>),
 }
@@ -33,7 +33,7 @@ pub(super) enum Target {
 /// Metadata of a gRPC call that etcd uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Metadata {
-    /// `hasleader`: the caller wants an error instead of waiting for a leader.
+    /// From the header `hasleader`: the client wants an error instead of waiting for a leader.
     pub(super) needs_leader: bool,
     /// `token`, or else `authorization`: the user's token.
     pub(super) token: Option<Secret<Bytes>>,

@@ -54,7 +54,7 @@ impl Incoming {
         self.frame.extend_from_slice(bytes);
     }
 
-    /// Adds to the incomplete frame. Returns it when it is complete; [`Incoming::reuse`] takes its buffer back.
+    /// Fills a partly received frame from `input`. Returns the frame once complete; give its buffer back to [`Incoming::reuse`].
     pub(super) fn complete_frame(
         &mut self,
         input: &mut &[u8],

@@ -124,15 +124,15 @@ struct Connection<S> {
     service: Rc<S>,
     /// Received bytes that are left for the next poll.
     unread: Vec<u8>,
-    /// Slots of the incomplete requests that began in this poll, which may need a timeout for their body.
+    /// Slab keys of the streams opened in the task's current poll without a complete body. They may need a timeout for it.
     opened: Vec<usize>,
-    /// Complete requests that wait until the service may take more: each slot, and the stream id to detect a reused slot.
+    /// Complete requests that wait because the connection is at its limits: slab key, and stream id to detect a reused key.
     parked: VecDeque<(usize, u32)>,
-    /// Requests that this poll has passed to the service.
+    /// Number of requests passed to the service in the current poll of the connection's task. Large ones count as several.
     requests: usize,
-    /// The time of this poll, read when it is first needed.
+    /// The current time, cached for one poll of the connection's task. `None` until it is first needed.
     now: Option<Instant>,
-    /// Whether this poll has sent frames.
+    /// Whether the current poll of the connection's task has written frames to the socket.
     has_sent: bool,
     busy_poll: BusyPoll,
 }
@@ -196,7 +196,7 @@ impl<S: Service> Connection<S> {
         Poll::Pending
     }
 
-    /// Busy-polls for the next request, if the client has none open and has been quick so far.
+    /// Busy-polls the socket for the next request, if no stream is open and the client has so far sent its requests back to back.
     fn busy_poll(&mut self, context: &Context<'_>) {
         let is_idle = self.unread.is_empty() && self.calls.session().open.is_empty();
         if is_idle && !self.transport.is_encrypted() && self.busy_poll.is_due() {
@@ -209,7 +209,7 @@ impl<S: Service> Connection<S> {
         }
     }
 
-    /// Updates the session's limits at the start of a poll, and sends the GOAWAY or keepalive ping that was requested.
+    /// Adapts the connection's limits to memory pressure, and queues a due GOAWAY or keepalive PING. Runs first in each poll.
     fn prepare(&self) {
         let is_draining = self.control.drain.get();
         let is_pinging = self.control.ping.take();
@@ -233,7 +233,7 @@ impl<S: Service> Connection<S> {
             && session.sender.out.is_empty()
     }
 
-    /// Receives until the socket is empty or the poll's limit is reached. Returns true at the limit.
+    /// Reads and handles frames from the socket. Returns true if it has stopped at the limit of bytes or requests per poll.
     fn receive(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
         let unread = std::mem::take(&mut self.unread);
         self.take(&unread)?;
@@ -249,7 +249,7 @@ impl<S: Service> Connection<S> {
         Ok(!self.unread.is_empty())
     }
 
-    /// Handles received bytes, within the limits of this poll.
+    /// Handles the frames in `bytes`. After `POLL_REQUESTS` requests, keeps the rest for the next poll of the connection's task.
     fn take(&mut self, mut bytes: &[u8]) -> Result<(), End> {
         while !bytes.is_empty() {
             if self.requests >= POLL_REQUESTS {
@@ -380,7 +380,7 @@ impl<S: Service> Connection<S> {
         if deadline_is_ours {
             self.calls.set_deadline(key, None, false);
         }
-        // A large request counts as several in the limit of a poll, by its decompressed size: compressed, it may be tiny.
+        // A large request counts as several against the limit of requests per poll, by decompressed size: it may arrive tiny.
         self.requests += body.as_ref().map_or(0, Bytes::len) / POLL_REQUEST_BYTES;
         let allowance = self.calls.session().bounds.allowance;
         match (target, body) {
@@ -460,7 +460,7 @@ impl<S: Service> Connection<S> {
         }
     }
 
-    /// Incomplete requests of this poll get a deadline for their body, unless the client has set one.
+    /// Sets a deadline for the body of each newly opened request that is still incomplete, unless the client has set one.
     fn limit_body_times(&mut self) {
         for key in std::mem::take(&mut self.opened) {
             let waits = (self.calls.session().streams.get(key)).is_some_and(|stream| {
@@ -473,7 +473,7 @@ impl<S: Service> Connection<S> {
         }
     }
 
-    /// Sends all frames that the windows and the buffer allow. Returns true if another poll can send more.
+    /// Sends all frames that the flow control windows and the send buffer allow. Returns true if another call can send more.
     fn send(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
         let mut session = self.calls.session();
         session.pump();

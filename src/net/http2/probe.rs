@@ -18,7 +18,7 @@ use crate::net::options::{IDLE_FRAMES_PER_SECOND, RESETS_PER_SECOND};
 use crate::rpc::status::DEADLINE_EXCEEDED;
 use crate::rpc::{Code, Encoded, Method, Status};
 
-/// Extracts the message of a unary call from its body, maybe compressed, in `pieces`. The error is the caller's status.
+/// Extracts a unary call's gRPC message, maybe gzipped, from the body chunks `pieces`. `Err` is the status for the client.
 pub fn unframe<'a>(
     pieces: impl Iterator<Item = &'a [u8]>,
     bytes_max: usize,
@@ -53,11 +53,11 @@ pub fn unframe_stream<'a>(
 /// The effect of received frames. Each `usize` is the stream's key in `Session::streams`.
 #[derive(Debug)]
 pub enum Effect {
-    /// The request of a gRPC call is complete.
+    /// A gRPC call's request has fully arrived: the stream's key, the method, and the request message.
     Call(usize, Method, Bytes),
-    /// A call that streams its requests has begun.
+    /// The client has opened a gRPC call with streamed requests: the stream's key, and the method.
     Stream(usize, Method),
-    /// An HTTP request that is not gRPC is complete.
+    /// A non-gRPC HTTP request has fully arrived on the stream with this key.
     Http(usize),
     /// A request was refused, or its deadline has passed.
     Refused(Code),
@@ -72,7 +72,7 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// A connection after the client's preface.
+    /// Creates the server side of an HTTP/2 connection, as if the client's preface had been received.
     pub fn new(streams_max: u32, message_bytes_max: usize) -> Self {
         let guard = Guard::new(Limits {
             idle_frames_per_second: IDLE_FRAMES_PER_SECOND,
@@ -254,7 +254,7 @@ impl Probe {
         self.session.shut_down();
     }
 
-    /// The frames written since the last call.
+    /// Takes the encoded HTTP/2 frames that the server has written since this method was last called.
     pub fn sent(&mut self) -> Vec<u8> {
         self.session.pump();
         let out = std::mem::take(&mut self.session.sender.out);

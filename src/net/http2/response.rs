@@ -226,7 +226,7 @@ impl Session {
     ) -> Poll<Result<(), Cancelled>> {
         let has_capacity = self.has_capacity();
         let Some(stream) = self.responding(key) else { return Poll::Ready(Err(Cancelled)) };
-        // One byte of window is enough: the rest of the message is queued.
+        // One byte of flow-control window is enough to accept a message: the bytes that do not fit are queued.
         if stream.response.pending.is_empty() && stream.response.window > 0 && has_capacity {
             return Poll::Ready(Ok(()));
         }
@@ -312,7 +312,7 @@ impl Session {
             }
             response.pending.pop_front();
         }
-        // Free the memory: streams are long-lived, and mostly idle.
+        // Free the empty queue's allocation: streams such as watches are long-lived, and mostly idle.
         response.pending = VecDeque::new();
         let id = *id;
         match response.end.take() {

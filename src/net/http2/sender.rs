@@ -50,7 +50,7 @@ pub(super) struct Sender {
     table: Table,
     /// The DATA frame at the end of the send buffer, which further data of the same stream extends.
     last_data: Option<LastData>,
-    /// Whether HEADERS, DATA or WINDOW_UPDATE frames were written since the last call of [`Sender::take_measurable`].
+    /// Whether HEADERS, DATA or WINDOW_UPDATE were written since the client's last ping, so its next may be a bandwidth probe.
     measurable: bool,
 }
 
@@ -84,9 +84,8 @@ impl Sender {
         }
     }
 
-    /// Whether HEADERS, DATA or WINDOW_UPDATE frames were written since the last call, which is made for each ping. A client
-    /// sends a bandwidth probe only after such a frame. Frames leave in the order of writing, so a frame that the client receives
-    /// after the last ping's acknowledgement was also written after that ping.
+    /// Whether a client's ping may be a bandwidth probe: HEADERS, DATA or WINDOW_UPDATE were written since its previous ping.
+    /// Call it once per ping. Frames leave in order, so one that follows a ping's acknowledgement was written after that ping.
     pub(super) fn take_measurable(&mut self) -> bool {
         std::mem::take(&mut self.measurable)
     }
@@ -119,7 +118,7 @@ impl Sender {
         self.bytes_max.saturating_sub(unsent).min(window)
     }
 
-    /// Enlarges the window. Returns false if it exceeds the protocol's limit.
+    /// Adds `bytes` to the connection's flow-control window. Returns false if the window then exceeds HTTP/2's maximum.
     pub(super) fn widen(&mut self, bytes: u32) -> bool {
         self.window += i64::from(bytes);
         self.window <= WINDOW_MAX

@@ -48,7 +48,7 @@ const PING_KEEPALIVE: [u8; 8] = *b"urd live";
 pub(super) enum Event {
     /// A request has begun. `whole`: it has no body.
     Opened { key: usize, timeout: Option<Duration>, whole: bool },
-    /// A request is complete.
+    /// The request on the stream with this key has been received in full.
     Whole(usize),
     /// A request's body is invalid or exceeds a limit, so the request must be refused with this status.
     Refused(usize, Status),
@@ -87,7 +87,7 @@ pub(super) struct Session {
     pub(super) client_shuts_down: bool,
 
     pub(super) streams: Slab<Stream>,
-    /// Streams that are not closed, by their ids.
+    /// Maps the HTTP/2 id of each stream that is not closed to its key in `streams`.
     pub(super) open: BTreeMap<u32, usize>,
     /// Buffered bytes of the request bodies that the service has not taken yet.
     pub(super) bodies_bytes: usize,
@@ -236,14 +236,14 @@ impl Session {
         } else {
             request.body.push(Bytes::copy_from_slice(body))
         };
-        // The total may also shrink, because a refused request drops its buffered body.
+        // The connection's count of buffered body bytes may also shrink here, because a refused request drops its body.
         self.bodies_bytes = self.bodies_bytes + request.held() - before;
         if let Err(status) = pushed {
             return Ok(Some(Event::Refused(key, status)));
         }
         let Allowance { bodies: bytes_max, is_reduced, .. } = self.bounds.allowance;
         if self.bodies_bytes > bytes_max && request.messages.is_some() {
-            // The service already has a streaming call, so reset the stream instead of responding with a status.
+            // Too many request bytes are buffered. The service already has this streaming call, so reset it without a status.
             return Ok(self.reset(key, ErrorCode::ENHANCE_YOUR_CALM));
         }
         if self.bodies_bytes > bytes_max {

@@ -25,14 +25,14 @@ impl Window {
         Self { size, left: size }
     }
 
-    /// Counts received bytes. Returns false if they exceed the window.
+    /// Subtracts received bytes from the flow-control window. Returns false if they exceed it.
     pub(super) fn take(&mut self, bytes: u32) -> bool {
         let Some(left) = self.left.checked_sub(bytes) else { return false };
         self.left = left;
         true
     }
 
-    /// Opens the window again if half of it is used. Returns the bytes for the window update.
+    /// Restores the receive window to its full size once half of it is used. Returns the increment for the `WINDOW_UPDATE`.
     pub(super) fn refill(&mut self) -> Option<u32> {
         if self.left > self.size / 2 {
             return None;
@@ -56,13 +56,13 @@ pub(super) struct Stream {
 
 #[derive(Debug)]
 pub(super) struct IncomingRequest {
-    /// The request's gRPC method or HTTP head. Taken when the request is passed on.
+    /// The request's gRPC method or HTTP head. `None` once the request was passed to the service.
     pub(super) target: Option<Target>,
     pub(super) body: Assembler,
     pub(super) window: Window,
     /// Bytes of the body that `content-length` has announced and that have not arrived.
     pub(super) announced: Option<u64>,
-    /// The messages of a call that streams them, until the service takes them.
+    /// For a streaming request: the received messages that the service has not read yet.
     pub(super) messages: Option<Deframer>,
     /// The client has sent the whole request.
     pub(super) ended: bool,
@@ -101,7 +101,7 @@ pub(super) enum End {
     Plain,
 }
 
-/// The call that belongs to a stream.
+/// The state of the gRPC call or HTTP request on an HTTP/2 stream, such as its deadline and its waiting tasks.
 #[derive(Debug, Default)]
 pub(super) struct CallState {
     pub(super) deadline: Option<deadline::Key>,
@@ -109,14 +109,14 @@ pub(super) struct CallState {
     pub(super) deadline_is_ours: bool,
     /// Bytes of the request, which count against the connection's limit while the service has the call.
     pub(super) held: usize,
-    /// The service has got the request.
+    /// Whether the stream's request was passed to the service that handles it.
     pub(super) handed: bool,
     /// The gRPC method. `None` for a plain HTTP request.
     pub(super) method: Option<Method>,
     /// When the service got the call.
     pub(super) start: Moment,
     pub(super) client: ClientVersion,
-    /// The deadline has passed.
+    /// Whether the deadline of the stream's call has passed.
     pub(super) expired: bool,
     /// The service has dropped the call.
     pub(super) released: bool,
@@ -141,13 +141,13 @@ impl Stream {
         self.response.pending.iter().map(Bytes::len).sum()
     }
 
-    /// Enlarges the window. Returns false if it exceeds the protocol's limit.
+    /// Adds `bytes` to the stream's send window. Returns false if the window then exceeds HTTP/2's maximum.
     pub(super) fn widen(&mut self, bytes: i64) -> bool {
         self.response.window += bytes;
         self.response.window <= WINDOW_MAX
     }
 
-    /// Registers the task to be woken when the stream changes.
+    /// Registers the task that serves the stream's call, to be woken when the stream's state changes.
     pub(super) fn wait(&mut self, context: &Context<'_>) {
         self.call.waker.register(context.waker());
     }

@@ -15,7 +15,7 @@ use crate::peer::transfer::Transfer;
 /// Bytes of a snapshot's first frame, which describes it.
 const PEER_SNAPSHOT_HEADER_BYTES_MAX: usize = 1 << 20;
 
-/// Serves a connection for a snapshot: begins a transfer, or continues the newest one.
+/// Serves a peer's incoming snapshot connection: begins to receive a snapshot, or resumes the newest one after a lost connection.
 pub(in crate::peer) async fn accept(
     shared: &Shared,
     peer: &Remote,

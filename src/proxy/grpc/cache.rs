@@ -59,14 +59,14 @@ pub(super) struct Cache {
     /// The keys of `responses`, oldest first.
     order: VecDeque<Key>,
     bytes: usize,
-    /// The key ranges of the newest writes, oldest first. `written` counts all writes.
+    /// The key ranges of the newest writes through the proxy, oldest first. A concurrent read of these keys is not cached.
     writes: VecDeque<Span>,
     written: u64,
     pub(super) hits: u64,
     pub(super) misses: u64,
 }
 
-/// A read whose response can be cached.
+/// A serializable read that has missed the cache, and whose response may be cached when it arrives.
 pub(super) struct Read {
     key: Key,
     span: Span,
@@ -94,7 +94,7 @@ impl Cache {
         Some(Err(Read { key, span, written: self.written }))
     }
 
-    /// Caches the response of a read, unless its keys were written since.
+    /// Caches `message`, the response to `read`, unless a write through the proxy may have changed its keys since it began.
     pub(super) fn keep(&mut self, read: Read, message: &Bytes) {
         let Read { key, span, written } = read;
         let since = usize::try_from(self.written - written).unwrap_or(usize::MAX);

@@ -59,7 +59,7 @@ pub(super) async fn keep_alive(
 struct Client<'a> {
     renewals: &'a Renewals,
     under_way: VecDeque<oneshot::Receiver<Renewed>>,
-    /// The client has sent all its requests.
+    /// Whether the client has closed its sending side of the keep-alive stream.
     has_ended: bool,
 }
 
@@ -144,7 +144,7 @@ enum Next {
     Request,
     Response(i64, Bytes),
     End(Status),
-    /// No client needs the stream any more.
+    /// No client needs the shared keep-alive stream to the cluster any more.
     Unused,
 }
 

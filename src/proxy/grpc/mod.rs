@@ -45,7 +45,7 @@ pub struct GrpcProxy {
     pub own: Option<OwnCertificate>,
     /// The cluster that requests are forwarded to.
     pub cluster: Source,
-    /// `--endpoints-auto-sync-interval`; zero means never.
+    /// `--endpoints-auto-sync-interval`: how often the proxy fetches the members' client URLs. Zero means never.
     pub sync_interval: Duration,
     pub connections: net::Options,
     pub settings: Settings,

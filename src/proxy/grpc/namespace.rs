@@ -117,7 +117,7 @@ impl Namespace {
         Ok(())
     }
 
-    /// Removes the prefix from the keys of a response.
+    /// Removes the `--namespace` prefix from the keys in a response of the cluster.
     pub fn response(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
         if self.is_empty() {
             return Ok(message);

@@ -24,7 +24,7 @@ pub struct Proxy {
     pub(super) client: Client,
     pub(super) settings: Settings,
     pub(super) hub: RefCell<Hub>,
-    /// The lease renewals of clients, by their token.
+    /// The clients' lease keep-alives, grouped by auth token. The key `None` is for clients without a token.
     pub(super) renewals: RefCell<BTreeMap<Option<Bytes>, Rc<Renewals>>>,
     pub(super) cache: RefCell<Cache>,
     pub(super) users: RefCell<Users>,

@@ -17,7 +17,7 @@ pub(super) type Renewed = Result<Bytes, Status>;
 pub(super) struct Renewals {
     /// The clients that wait for a keep-alive response, by lease id.
     pub(super) waiting: RefCell<BTreeMap<i64, Vec<oneshot::Sender<Renewed>>>>,
-    /// Leases whose requests are not sent yet.
+    /// Ids of the leases whose keep-alive requests the proxy has not sent to the cluster yet.
     pub(super) unsent: RefCell<VecDeque<i64>>,
     pub(super) streams: Cell<usize>,
     /// Wakes the task that sends keep-alives to the cluster.
@@ -43,7 +43,7 @@ impl Renewals {
 
     pub(super) fn finish(&self, id: i64, renewed: &Renewed) {
         for sender in self.waiting.borrow_mut().remove(&id).unwrap_or_default() {
-            // Ignore an error: the client has disconnected.
+            // Ignore a failed send: the client that waited for this keep-alive response has disconnected.
             sender.send(renewed.clone()).ok();
         }
     }

@@ -2,7 +2,7 @@
 
 use super::namespace::Namespace;
 
-/// `--resolver-prefix` and `--resolver-ttl`.
+/// How proxies register in the cluster's keys to appear in `MemberList`: `--resolver-prefix` and `--resolver-ttl`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resolver {
     /// Prefix of the keys with which proxies register. Not empty.
@@ -20,7 +20,7 @@ pub struct Settings {
     /// `--advertise-client-url`: the only address in the list of members. If empty, the list has the members' addresses.
     pub advertised: String,
     pub namespace: Namespace,
-    /// Where proxies register for the list of members. `None`: the list has no other proxies.
+    /// The key prefix and TTL with which proxies register to appear in `MemberList`. `None`: no other proxies are listed.
     pub resolver: Option<Resolver>,
     /// `--experimental-serializable-ordering`: a serializable read never returns an older revision than earlier responses.
     pub is_ordered: bool,

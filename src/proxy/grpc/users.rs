@@ -18,9 +18,9 @@ pub enum Identity {
     /// A client without a token.
     #[default]
     Guest,
-    /// The clients with a token of an unknown user.
+    /// The clients that send this auth token, whose user the proxy does not know.
     Token(Bytes),
-    /// All clients of a user, by name.
+    /// All clients whose auth tokens belong to the user with this name.
     User(String),
 }
 
@@ -58,7 +58,7 @@ impl Users {
         }
     }
 
-    /// A token with which the cluster authenticates the identity.
+    /// The auth token to send to the cluster for `identity`. `None` for a guest, or if no token of the user was accepted.
     pub(super) fn token(&self, identity: &Identity) -> Option<Bytes> {
         match identity {
             Identity::Guest => None,
@@ -67,7 +67,7 @@ impl Users {
         }
     }
 
-    /// Records that the cluster has accepted the token.
+    /// Remembers an auth token that the cluster has accepted, so that the proxy can use it on behalf of the same user.
     pub(super) fn accept(&mut self, identity: &Identity, token: &Option<Bytes>) {
         if let (Identity::User(name), Some(token)) = (identity, token) {
             self.accepted.insert(name.clone(), token.clone());

@@ -14,7 +14,7 @@ pub struct Connection {
     pub client: Rc<Client>,
     /// The size of the largest message of a request.
     pub message_bytes_max: usize,
-    /// The budget in which responses count until the connection has taken them.
+    /// The memory budget to which responses are charged until the client's connection has taken them.
     pub memory: Arc<Memory>,
     pub backlog: Rc<dyn Backlog>,
 }
@@ -41,7 +41,7 @@ pub trait Backlog {
     fn congested(&self) -> bool;
 }
 
-/// The backlog of HTTP/1.1, which reads a request after it has sent the last response.
+/// The `Backlog` of an HTTP/1.1 connection, which serves one request at a time and so is never congested.
 pub struct OneAtATime;
 
 impl Backlog for OneAtATime {

@@ -20,7 +20,7 @@ struct Refusal<'a> {
     code: u32,
 }
 
-/// The error that ends a stream.
+/// The JSON object on the last line of a streaming response that has failed.
 #[derive(Serialize)]
 struct LastLine<'a> {
     error: StreamError<'a>,
@@ -41,7 +41,7 @@ pub fn refuse(status: &Status) -> Response<Body> {
     refusal(status).map(Body::Whole)
 }
 
-/// The response of a call that failed, with its body as plain bytes.
+/// The HTTP response for a failed unary gRPC call, with `status` as its JSON body.
 #[must_use]
 pub fn refusal(status: &Status) -> Response<Bytes> {
     let error =
@@ -54,7 +54,7 @@ pub(super) fn refuse_stream(status: &Status) -> Response<Body> {
     with_challenge(status, last_line(status)).map(Body::Whole)
 }
 
-/// The line that ends a stream with an error.
+/// Encodes an error `status` as the last JSON line of a streaming response.
 #[must_use]
 pub fn last_line(status: &Status) -> Bytes {
     let http = http_status(status.code);

@@ -50,9 +50,9 @@ pub(super) struct Exchange {
 enum Waiting {
     /// A whole message, already converted to JSON.
     Json(Bytes),
-    /// A large message of this many bytes begins.
+    /// Marks the start of a large response message with this many protobuf bytes, which follow in parts.
     Begin(usize),
-    /// Protobuf bytes of the large message that has begun.
+    /// The next protobuf bytes of a large response message. They are converted to JSON when the client reads them.
     Part(Bytes),
 }
 
@@ -146,7 +146,7 @@ impl Exchange {
     }
 }
 
-/// The service's end of an exchange. Dropping it ends the call with an internal error, unless the call has ended.
+/// Queues a service's response for the gateway's HTTP client. Dropping it ends an unfinished call with an internal error.
 struct Sender {
     exchange: Rc<Exchange>,
 }
@@ -282,7 +282,7 @@ impl ReplyStream for GatewayStream {
     }
 
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
-        // End the requests if the client has gone. The poll also registers the service to be woken when the client goes.
+        // End the request stream if the HTTP client has gone. Otherwise this poll makes a later disconnect wake the service.
         if self.poll_cancelled(context).is_ready() {
             return Poll::Ready(None);
         }
@@ -327,13 +327,13 @@ impl ReplyStream for GatewayStream {
     }
 }
 
-/// The HTTP client's end of an exchange.
+/// Reads a service's queued response as JSON for the HTTP client. Dropping it cancels the call.
 pub(super) struct ClientEnd {
     exchange: Rc<Exchange>,
 }
 
 impl ClientEnd {
-    /// The next piece of JSON. A status ends the response.
+    /// The next piece of the response's JSON. `Err` has the gRPC status with which the response ends.
     fn poll_next(&self, context: &Context<'_>) -> Poll<Result<Bytes, Status>> {
         let mut state = self.exchange.state.borrow_mut();
         while let Some(waiting) = state.waiting.pop_front() {
@@ -402,7 +402,7 @@ impl Drop for ClientEnd {
     }
 }
 
-/// The body of a stream, or of a large message.
+/// The HTTP body of a response that is sent in pieces: a stream of messages, or one large message.
 struct Rest {
     first: Option<Bytes>,
     /// The source of the response's remaining pieces. `None` once the response has ended.

@@ -16,7 +16,7 @@ const HEAD_BYTES_MAX: usize = 20;
 
 /// Converts one encoded response to JSON, part by part.
 pub(super) struct Writer {
-    /// The messages that have begun and not ended, the outermost first.
+    /// The stack of nested protobuf messages whose JSON objects are still open, the outermost first.
     open: Vec<Object>,
     /// Bytes of the protobuf message that have been converted to JSON so far.
     at: usize,
@@ -29,16 +29,16 @@ pub(super) struct Writer {
 
 struct Object {
     message: MessageDescriptor,
-    /// The offset at which this object ends in the whole message.
+    /// The offset in the encoded response at which the protobuf message of this JSON object ends.
     end: usize,
-    /// The number of the last field that was written, and whether that is a list.
+    /// The protobuf number of the field last written to this JSON object, and whether it is a repeated field.
     last: Option<(u32, bool)>,
 }
 
 struct Malformed;
 
 impl Writer {
-    /// A writer for an encoded message of `bytes` bytes.
+    /// Creates a converter to JSON for a protobuf message of type `message` that is `bytes` bytes long.
     pub(super) fn new(message: MessageDescriptor, bytes: usize) -> Self {
         let open = vec![Object { message, end: bytes, last: None }];
         Self { open, at: 0, rest: Vec::new(), bytes_end: None, has_begun: false }
@@ -52,7 +52,7 @@ impl Writer {
         self.open.is_empty()
     }
 
-    /// Appends the JSON for the next part of the message.
+    /// Converts `part`, the next bytes of the protobuf response, and appends the result to `json`.
     pub(super) fn write(&mut self, part: &[u8], json: &mut Vec<u8>) -> Result<(), Status> {
         if !std::mem::replace(&mut self.has_begun, true) {
             json.push(b'{');
@@ -68,7 +68,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Converts the next item of `input`, and returns the number of bytes used. `None` if more input is needed, and at the end.
+    /// Converts the next protobuf field, or a part of it, to JSON, or closes an object. Returns the bytes used of `input`; `None`
+    /// if more input is needed or the response has ended.
     fn step(&mut self, input: &[u8], json: &mut Vec<u8>) -> Result<Option<usize>, Malformed> {
         if let Some(end) = self.bytes_end {
             return Ok(self.write_bytes(input, end - self.at, json));
@@ -103,7 +104,7 @@ impl Writer {
                 json.push(b'{');
                 self.open.push(Object { message, end, last: None });
             }
-            // Default values are left out.
+            // Omit from the JSON a non-repeated field with protobuf's default value: zero or empty.
             _ if value == 0 && !field.is_list() => {}
             Kind::Bytes => {
                 object.begin_value(&field, json);

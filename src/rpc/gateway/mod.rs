@@ -150,7 +150,7 @@ fn credentials(headers: &HeaderMap, client: &Rc<Client>) -> Credentials {
     Credentials { token, client: client.without_common_name() }
 }
 
-/// Rejects a client whose certificate names a user, since the gateway ignores that user.
+/// The response 400 for a client whose certificate has a common name: the gateway would not authenticate it as that user.
 fn names_are_ignored() -> Response<Body> {
     let text = "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
     plain(StatusCode::BAD_REQUEST, text).map(Body::Whole)

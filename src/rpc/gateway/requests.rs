@@ -51,7 +51,7 @@ impl Requests {
         loop {
             if let Some(object) = self.scanner.next(&mut self.unread) {
                 if object.len() > self.unread.len() {
-                    // Copy the rest to a new buffer, so that the large one is freed: streams are long-lived, and mostly idle.
+                    // Move the unread bytes to a new buffer to free the large one: streams are long-lived, and mostly idle.
                     self.unread = self.unread[..].into();
                 }
                 self.held.set(self.unread.len());

@@ -181,7 +181,7 @@ struct Output {
 /// A field whose length is not written yet.
 #[derive(Clone, Copy)]
 struct Open {
-    /// The offset of the field's length.
+    /// Offset in the output of the byte that is reserved for this protobuf field's length.
     at: usize,
     /// [`Output::added`] when the field began. The growth since then is part of the field's length.
     added: usize,

@@ -16,7 +16,7 @@ use urd_store::storage::CHECKPOINT_FILE;
 use super::files::names;
 use crate::config::{MEMBER, log_dir, state_dir, tree_dir};
 
-/// Bytes that are compared to recognize a checkpoint file. They include the checkpoint's number.
+/// Leading bytes of `snap/db` that are compared with Urd's checkpoint to recognize a copy. They include the checkpoint's number.
 const HEAD_BYTES: u64 = 8192;
 
 /// Whether a directory has files of etcd's log.
@@ -24,7 +24,7 @@ pub fn has_log(directory: &Path) -> bool {
     names(directory).any(|name| name.ends_with(".wal"))
 }
 
-/// The directory in `member` that has data of etcd, if there is one.
+/// The path of `member/snap` or `member/wal`, if it holds data that etcd wrote.
 pub fn data(data_dir: &Path) -> Option<PathBuf> {
     let member = data_dir.join(MEMBER);
     let (snap, log) = (member.join("snap"), member.join("wal"));

@@ -57,7 +57,8 @@ impl Layout {
     }
 }
 
-/// The `tree` or `wal` directly in `data_dir` that has an earlier release's checkpoint or log. A log in `wal_dir` does not count.
+/// Finds an earlier release's data: `data_dir/tree` with a checkpoint, or else `data_dir/wal` with a log. The latter does not
+/// count if it is or contains `wal_dir`.
 pub fn data(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
     let (tree, log) = (tree_dir(data_dir), log_dir(data_dir, None));
     if tree.join(CHECKPOINT_FILE).exists() {
@@ -147,8 +148,8 @@ fn move_part(from: &Path, staging: &Path, name: &str, wal_dir: Option<&Path>) ->
     symlink(outward(name), to)
 }
 
-/// Links the former places of moved files to `member/urd`, if that has a member, so that earlier releases can use the data
-/// directory. After an error, `identity.json` remains a marker that those releases refuse.
+/// Creates symlinks at the old paths of the files that moved to `member/urd`, so that earlier releases can use the data
+/// directory. Does nothing if no member is there. After an error, `identity.json` remains a marker that those releases refuse.
 pub(super) fn link(data_dir: &Path) -> io::Result<()> {
     let state = state_dir(data_dir);
     if !was_moved(data_dir) || !state.join(IDENTITY).exists() {

@@ -11,8 +11,8 @@ use super::error::{DataDirError, io_error};
 pub const IDENTITY: &str = "identity.json";
 pub(super) const IDENTITY_NEW: &str = "identity.json.new";
 const FORMAT: u32 = 2;
-/// The format for a member whose checkpoint the first release cannot read. That release would report a damaged checkpoint, but
-/// for this format it reports that a newer version is needed.
+/// The format number in `identity.json` once Urd's first release cannot read the member's checkpoint. It makes that release ask
+/// for a newer version instead of reporting a damaged checkpoint.
 const FORMAT_NEWER: u32 = 3;
 /// The format of `identity.json` in early versions, which ran only a single member.
 const FORMAT_ALONE: u32 = 1;
@@ -49,7 +49,7 @@ impl StoredIdentity {
         stored == *complete
     }
 
-    /// Adds this member's name and URLs, which format 1 does not have.
+    /// Fills in this member's name and peer URLs among the initial members: format 1 of `identity.json` does not store them.
     pub fn complete(&mut self, name: &str, peer_urls: &[String]) {
         for member in &mut self.initial_members {
             if member.id == self.member_id && member.peer_urls.is_empty() {

@@ -12,7 +12,7 @@ use urd_wal::{LostEnd, Position, SegmentId};
 use super::error::{DataDirError, io_error};
 
 pub(super) const LOG_END: &str = "log-end";
-/// The beginning of the file: its kind, and the number of its format.
+/// The text with which the file `log-end` begins: a magic string and the format version.
 const PREFIX: &str = "urd-log-end 1";
 
 /// Encodes `end` as a line with a checksum. Its length is fixed and within one sector, so it can be overwritten in place.
@@ -64,7 +64,7 @@ pub fn lost(state_dir: &Path, lost: LostEnd) -> DataDirError {
 pub(in crate::server) struct LogEndFile(File);
 
 impl LogEndFile {
-    /// Creates the file if necessary, and writes `end`.
+    /// Opens or creates the file `log-end`, and records in it that the raft log is durable up to `end`.
     pub(in crate::server) fn create(state_dir: &Path, end: Position) -> io::Result<Self> {
         let file =
             File::options().write(true).create(true).truncate(false).open(state_dir.join(LOG_END));
@@ -74,7 +74,7 @@ impl LogEndFile {
         Ok(file)
     }
 
-    /// Writes to the page cache, which outlives a killed process. `end` must be durable in the log.
+    /// Writes `end` to `log-end` without a sync: the page cache outlives a killed process. The log must be durable up to `end`.
     pub(in crate::server) fn write(&self, end: Position) -> io::Result<()> {
         self.0.write_all_at(encode(end).as_bytes(), 0)
     }

@@ -43,7 +43,7 @@ fn absolute(data_dir: &Path) -> Vec<u8> {
     path.components().collect::<PathBuf>().into_os_string().into_encoded_bytes()
 }
 
-/// Records that `log` belongs to the member in `state`, which is or will be in `data_dir`.
+/// Marks the WAL directory `log` as owned by the member whose files are in `state`, a directory that is or will be in `data_dir`.
 pub(in crate::server) fn bind(
     state: &Path,
     log: &Path,
@@ -78,8 +78,8 @@ pub(in crate::server) fn check_free(log: &Path, data_dir: &Path) -> Result<(), D
     Ok(())
 }
 
-/// Fails if `log` belongs to a member other than the one in `state`. A log without the file `.owner` is accepted: an earlier
-/// release wrote it, or the operator moved it.
+/// Fails if the WAL directory `log` belongs to a member other than the one whose files are in `state`. A log without the file
+/// `.owner` is accepted: an earlier release wrote it, or the operator moved it.
 pub(in crate::server) fn check(state: &Path, log: &Path) -> Result<(), DataDirError> {
     match owner(log) {
         Some(owner) if has_log(log) && token(state).as_ref() != Some(&owner.token) => {
@@ -89,7 +89,7 @@ pub(in crate::server) fn check(state: &Path, log: &Path) -> Result<(), DataDirEr
     }
 }
 
-/// Checks the directory in which a tool expects the log of the member in `state`.
+/// Checks for an offline tool that the directory `log` has the write-ahead log of the member whose files are in `state`.
 ///
 /// # Errors
 /// The directory has no log, or that of another member.

@@ -17,13 +17,13 @@ use urd_store::{HashKv, HashScan, View};
 const KEPT: usize = 10;
 /// Largest store that is hashed after a compaction. Hashing this much takes about a second.
 const BYTES_MAX: u64 = 512 << 20;
-/// Bytes that are hashed at a time.
+/// Bytes of the store that the background thread hashes in one call of `HashScan::step`.
 const STEP_BYTES: usize = 1 << 20;
 
 /// The hashes of the last compacted revisions, for `HashKV`, and the thread that computes them.
 #[derive(Debug, Default)]
 pub struct CompactionHashes {
-    /// The compacted revision of the last published state, to detect a new compaction.
+    /// The store's compacted revision in the last published view, to detect a new compaction.
     compacted: AtomicI64,
     thread: OnceLock<SyncSender<HashScan>>,
     hashes: Arc<Mutex<Vec<HashKv>>>,
@@ -59,7 +59,7 @@ impl CompactionHashes {
         sender
     }
 
-    /// The hash of a revision, if it is one of the last that were compacted.
+    /// The `HashKV` result that was saved when the store was compacted at `revision`. Only recent compactions have one.
     pub fn get(&self, revision: i64) -> Option<HashKv> {
         lock(&self.hashes).iter().find(|hash| hash.revision == revision).copied()
     }

@@ -23,12 +23,12 @@ use crate::server::shard::Shard;
 use crate::server::tasks::member_reports;
 use crate::server::tasks::publish::is_published;
 
-/// Attempts before a result without a majority is accepted. Members that lag or are still starting may take part in a later one.
+/// Most hash comparisons at startup before a result without a majority counts. Lagging or starting peers may join a later one.
 const ATTEMPTS: u32 = 3;
-/// Interval at which the check looks for a majority or a leader.
+/// How often the corruption check at startup polls while it waits for a majority or a leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The result of one comparison of hashes. Members that could not be compared count neither as same nor as different.
+/// The result of comparing this member's data hash with its peers'. Peers that could not be compared are not counted.
 struct Tally {
     revision: i64,
     /// Number of members whose hash equals this member's, itself included.
@@ -97,8 +97,8 @@ pub async fn run(comparer: &Comparer, opened: View) -> Result<(), RunError> {
     Ok(())
 }
 
-/// Waits until most voters in `view` are connected, or the leader is. A leader's entries may arrive before it is connected, and
-/// a comparison at that moment would include no member.
+/// Waits until a majority of the voters in `view`, or the leader, is connected. Knowing the leader is not enough: its entries may
+/// arrive before it counts as connected, and then there would be no peer to compare hashes with.
 async fn await_majority(shard: &Shard, transport: &Transport, view: &View) {
     let (own, voters) = (shard.shared().identity.member, view.members().conf().0);
     let is_connected = |id: MemberId| id == own || transport.connected_since(id).is_some();

@@ -104,7 +104,7 @@ impl PeerPort {
                 None => handshake.await,
             }
         };
-        // Boxed, so that connections without TLS need less memory.
+        // Box the TLS handshake's future, so that it does not enlarge the tasks of connections without TLS.
         let accepted = Box::pin(in_time(handshake)).await;
         self.handshakes.set(self.handshakes.get() - 1);
         let stream = match accepted {

@@ -14,14 +14,14 @@ use crate::server::data_dir::log_end::LogEndFile;
 
 /// Records the log's durable end in the file `log-end`, so that the next start can detect a truncated log.
 pub struct EndRecorder {
-    /// The last position that was sent to the writing thread.
+    /// The log position that was last sent to the thread that writes the file `log-end`.
     sent: Position,
     /// The writing thread and its channel. `None` if the file cannot be written, as on a full disk: the member runs anyway.
     thread: Option<(Sender<Position>, JoinHandle<()>)>,
 }
 
 impl EndRecorder {
-    /// Records the `end` of a log that was just opened, and starts the thread on one of `cpus`.
+    /// Writes the `end` of the just opened raft log to the file `log-end`, and starts a thread on `cpus` for later updates.
     pub fn start(data_dir: &Path, end: Position, cpus: &[usize]) -> Self {
         let start = || -> io::Result<_> {
             let (file, directory) = (LogEndFile::create(data_dir, end)?, File::open(data_dir)?);
@@ -50,7 +50,7 @@ impl EndRecorder {
         }
     }
 
-    /// Records the last `end`, and blocks until the record is durable.
+    /// Writes the raft log's final `end` to the file `log-end`, and blocks until that file is durable.
     pub fn finish(mut self, end: Position) {
         self.update(end, true);
         if let Some((sender, thread)) = self.thread {

@@ -52,7 +52,7 @@ use crate::system::stop::Stop;
 /// The index at which a new cluster's store begins, before any entry.
 const FIRST_STATE: Index = Index(1);
 
-/// Everything that a start has checked and opened before it starts the executors.
+/// The inputs of the log shard's thread, such as configuration and listeners, prepared before any executor starts.
 pub struct LogExecutor {
     pub config: Config,
     pub raft: raft::Options,
@@ -262,7 +262,8 @@ impl LogExecutor {
     }
 }
 
-/// Runs the initial corruption check on `opened`, if given, and sets `is_checked` when it passes. Returns only if it fails.
+/// Compares the data at this member's start (`opened`, if given) with the other members' data, and sets `is_checked` if the check
+/// passes. Returns only if it fails.
 async fn check_data(
     comparer: &Comparer,
     opened: Option<View>,
@@ -275,7 +276,7 @@ async fn check_data(
     pending().await
 }
 
-/// Connects the other shards. Returns the ports to all shards, in the order of their numbers.
+/// Connects the log shard's channels with the other shards. Returns a sending handle for each shard, indexed by its number.
 async fn connect_shards(own: &Rc<Frontend>, inbox: &Rc<Inbox>, ends: Vec<LogEnd>) -> Rc<[Port]> {
     let mut ports = vec![Port::Local(Rc::clone(own))];
     for (to_shard, at_log) in ends {

@@ -33,9 +33,9 @@ use super::inbox::Inbox;
 use crate::peer::{SnapshotReader, Transport};
 use crate::server::shard::Shared;
 
-/// The receiver's longest pause after it has written a piece of a snapshot.
+/// Longest pause after writing a part of a received snapshot. The pauses leave the disk to clients' writes.
 const RECEIVER_PAUSE_MAX: Duration = Duration::from_millis(100);
-/// The sender's pause after a chunk, in units of the time that the chunk took.
+/// After sending a chunk of a snapshot, the leader pauses this many times as long as the chunk took.
 const PAUSES: u32 = 3;
 /// The sender's longest pause after a chunk. Pauses grow with a chunk's duration, which would stall a transfer on a slow disk.
 const SENDER_PAUSE_MAX: Duration = Duration::from_millis(50);
@@ -49,7 +49,7 @@ const SPARE_BYTES: usize = (limits::CATCH_UP_BYTES_MAX - limits::WINDOW_BYTES_MA
 /// Receives snapshots, one at a time.
 pub struct Receiver {
     disk: runtime::Disk,
-    /// Held while a snapshot is received. A newer one ends that transfer, and waits until its files are installed or removed.
+    /// Held while a snapshot is received, so that the next snapshot waits until this one's files are installed or removed.
     turn: Mutex<()>,
     shared: Arc<Shared>,
 }
@@ -57,13 +57,13 @@ pub struct Receiver {
 /// Chooses the pauses between the chunks of a snapshot, which leave disk and network to clients' writes.
 #[derive(Default)]
 struct Pace {
-    /// The log's last entry when the last chunk was sent.
+    /// The raft log's last index when the previous snapshot chunk was sent. If it has not changed, no client is writing.
     last: Index,
 }
 
 impl Pace {
-    /// The pause after a chunk whose transfer lasted `took`. `sent` is the fraction of the snapshot sent so far. The log ends at
-    /// `last`, and has `bytes` in memory.
+    /// How long to pause after a snapshot chunk whose transfer lasted `took`. `sent` is the fraction of the snapshot sent so far.
+    /// `last` is the raft log's last index, and `bytes` the size of its entries in memory.
     fn pause(&mut self, took: Duration, sent: f64, (last, bytes): (Index, usize)) -> Duration {
         let is_idle = std::mem::replace(&mut self.last, last) == last;
         let used = bytes.saturating_sub(limits::WINDOW_BYTES_MAX);

@@ -207,7 +207,7 @@ impl World for ServerWorld {
 
     fn end_snapshot(&self, outcome: Result<(), String>) {
         if let Some(sender) = self.inbox.snapshot_outcome.take() {
-            // The outcome is dropped if the snapshot's sender has disconnected.
+            // Nobody waits for the result of installing the snapshot if the peer that sent it has disconnected.
             sender.send(outcome).ok();
         }
     }

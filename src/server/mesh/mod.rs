@@ -32,9 +32,9 @@ pub struct ToLog {
 
 /// A message of the log shard's executor to a shard.
 pub enum ToShard {
-    /// The member's response to a request.
+    /// The response to a request that the receiving shard has sent to the log shard.
     Response(Response),
-    /// New authentication tokens. They arrive before the responses to their logins, and to later reads.
+    /// New authentication tokens. A shard gets them before the responses to the logins that created them, and to later reads.
     Tokens {
         tokens: Arc<[Arc<SimpleToken>]>,
         /// Whether authentication was disabled, which invalidates all tokens sent before this message.
@@ -46,7 +46,7 @@ pub enum ToShard {
     Connection(AcceptedTcpStream, ListenerOptions),
     /// Asks the shard to finish the calls in flight, and to close its connections.
     Drain,
-    /// The log is closed, and the shard's executor can end.
+    /// The last step of a shutdown: the write-ahead log is closed, and the shard's executor can end.
     End,
 }
 
@@ -67,7 +67,7 @@ pub fn link() -> (LogEnd, ShardEnd) {
 /// Posts messages to another executor, in order.
 pub struct Outbox<T: Send + 'static> {
     sender: Sender<T>,
-    /// Messages that found the channel full.
+    /// Messages that wait to be sent, because the channel to the other executor was full.
     queue: RefCell<VecDeque<T>>,
     queued: Signal,
     /// Whether a task is sending the messages that found the channel full. Meanwhile new ones are queued, to keep the order.

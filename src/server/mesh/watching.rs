@@ -12,7 +12,7 @@ pub struct Watching {
     pub has_v2_watchers: AtomicBool,
     /// Whether a notification of new changes is on its way to the shard, so that the log shard need not send another.
     pub is_notified: AtomicBool,
-    /// The shard has read all events before this revision.
+    /// The next revision whose events the shard must read for its watchers. It has read all earlier ones.
     pub next: AtomicI64,
 }
 

@@ -17,7 +17,7 @@ use crate::system::stop::Stop;
 /// Time that peers get to apply a revision before this member asks for their hashes of it.
 const LAG: Duration = Duration::from_millis(200);
 
-/// The parts of the log shard's executor that a comparison of the members' data needs.
+/// Handles for computing this member's HashKV and requesting those of its peers. Used on the log shard's executor.
 #[derive(Clone)]
 pub struct Comparer {
     pub shard: Rc<Shard>,
@@ -27,7 +27,7 @@ pub struct Comparer {
 
 /// The members' hashes of one revision.
 pub struct Poll {
-    /// Each member's hash, this member's first. Members that lack the revision or do not respond are missing.
+    /// Each member's HashKV of the compared revision, this member's first. Omits members that lack it or do not respond.
     pub hashes: Vec<(MemberId, u32)>,
     /// The hash that most voters have.
     pub majority: Option<u32>,

@@ -99,7 +99,7 @@ impl Rejoins {
         Self { shard: Rc::clone(shard), transport, removed, turn }
     }
 
-    /// Serves a request to rejoin. Returns the new list of members, or the reason for a refusal.
+    /// Replaces a member that has lost its data with a learner, at its request. Returns the new member list, or why it refuses.
     pub async fn respond(self: Rc<Self>, body: Bytes) -> Result<Bytes, String> {
         let _turn = self.turn.try_lock().map_err(|_| "it replaces a member now")?;
         let new = Member::decode(body).map_err(|error| error.to_string())?;

@@ -29,7 +29,7 @@ use crate::system::stop::Stop;
 const VARIABLE: &str = "_URD_RESTART";
 /// The marker file that tells the next start that this member's data differ from those of a majority.
 pub(super) const DIFFERS: &str = "repair.differs";
-/// After this many restarts in a row without serving clients, all files are replaced. After `FAILURES_MAX`, the member exits.
+/// After this many restarts in a row without serving clients, a repair replaces all files. At `FAILURES_MAX`, the member exits.
 const FAILURES_TO_REPLACE: u32 = 2;
 const FAILURES_MAX: u32 = 4;
 /// Time that the logging thread gets to write its queued lines before the process exits or restarts.
@@ -50,7 +50,7 @@ pub enum Cause {
 pub struct Origin {
     /// Number of restarts since the member last served clients.
     failures: u32,
-    /// Whether a process before the restart had opened the data. If so, neither bootstrap nor `--force-new-cluster` is repeated.
+    /// Whether log and store were opened before this restart. If so, bootstrap and `--force-new-cluster` are not repeated.
     pub has_opened: bool,
 }
 
@@ -66,7 +66,7 @@ pub static HAS_PEERS: AtomicBool = AtomicBool::new(false);
 
 /// The directory in which repair markers are created, and the flags that show whether a signal has arrived.
 static PLACE: OnceLock<(PathBuf, Stop)> = OnceLock::new();
-/// The first damage that this process has found.
+/// The description of the first damage that this process has found in the member's files.
 static FOUND: Mutex<Option<String>> = Mutex::new(None);
 /// The writing end of a pipe. A byte in it makes the thread `urd-restart` restart the process.
 static WAKE: AtomicI32 = AtomicI32::new(-1);

@@ -34,7 +34,7 @@ use crate::system::stop::Stop;
 /// of the first start.
 const SCRUBBED: &str = "scrubbed";
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// Budget of pages whose checksums may be verified again by reads in each `LOOK_INTERVAL`. Verifying at every read is too slow.
+/// Number of page checksums that the store's reads may verify again per `LOOK_INTERVAL`. Verifying at every read is too slow.
 const RECHECKS: u32 = 512;
 /// Interval at which a damaged member checks whether it can stop for a repair.
 const STOP_INTERVAL: Duration = Duration::from_millis(500);
@@ -65,7 +65,8 @@ impl Scrubber {
         zip(zip(self.scrub_when_due(last), self.watch()), self.stop_when_damaged()).await;
     }
 
-    /// Keeps up to date: the file `members`, the damage that probes report, and the number of pages that reads may verify again.
+    /// Periodically saves a changed member list to the file `members`, publishes found damage for health probes, and renews the
+    /// number of page checksums that reads may verify again.
     async fn watch(&self) {
         let mut written = None;
         loop {
@@ -164,7 +165,7 @@ impl Scrubber {
                 })
             });
             if let Err(damage) = verified.await.map(|read| *bytes += read) {
-                // Wait before checking that the segment is still in use: the list of segments is updated only at heartbeats.
+                // Damage counts only if the log still uses the segment. Wait first: the segment list is updated at heartbeats.
                 runtime::sleep(STOP_INTERVAL + 2 * self.config.heartbeat_interval).await;
                 if parts().iter().any(|part| part.segment == end.segment) {
                     return Err(damage);
@@ -227,7 +228,7 @@ impl Scrubber {
     }
 }
 
-/// Verifies a file with slow reads. Returns the number of bytes read, or a description of the damage.
+/// Verifies a file, reading it at a throttled rate. Returns the number of bytes read, or a description of the damage.
 fn read(
     path: &Path,
     verify: impl FnOnce(&str, &mut SlowReader) -> Result<(), String>,

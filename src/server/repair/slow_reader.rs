@@ -41,7 +41,7 @@ impl SlowReader {
         Ok(self.buffer[..bytes].to_vec())
     }
 
-    /// Appends the next bytes, and returns their number.
+    /// Appends the file's next chunk to `out`, and sleeps to limit the read rate. Returns the chunk's length; 0 at the end.
     pub(super) fn read(&mut self, out: &mut Vec<u8>) -> io::Result<usize> {
         // After a short read the file has ended. Do not read again: `O_DIRECT` fails at an unaligned offset.
         if !self.offset.is_multiple_of(READ_BYTES as u64) {

@@ -84,7 +84,7 @@ pub struct Shard {
     leader: LeaderWatch,
     /// Served `Range` requests that have not been added to the metrics yet.
     ranges: Cell<u64>,
-    /// Threads for long computations.
+    /// The thread pool for CPU-heavy work that would block this shard's executor.
     computing: Pool,
     draining: watch::Sender<bool>,
 }
@@ -113,7 +113,7 @@ impl Shard {
         })
     }
 
-    /// Starts the tasks that notify watchers, send requests, and end those that take too long.
+    /// Spawns this shard's background tasks, which notify watchers, send client requests to the log shard, and time them out.
     pub fn start(self: &Rc<Self>) {
         let shard = Rc::clone(self);
         self.spawn(async move {
@@ -168,7 +168,7 @@ impl Shard {
         self.uplink.post(ToLog { shard: self.id, request });
     }
 
-    /// Adds this shard's counts of ranges and watchers to the metrics.
+    /// Updates the metrics with the `Range` requests that this shard has served, and with its current watchers.
     pub fn count(&self) {
         self.shared.metrics.ranges(self.ranges.take());
         self.shared.metrics.watched(self.id, &self.state.watchers.borrow().watched());
@@ -244,7 +244,7 @@ impl Shard {
             }
             Response::Leases(responses) => self.leases.settle(responses),
             Response::LeaderMoved { key, outcome } => {
-                // The outcome is dropped if the client has disconnected.
+                // Ignore a failed send: the client that requested the leadership transfer has disconnected.
                 self.transfers.borrow_mut().remove(key).send(outcome).ok();
             }
         }

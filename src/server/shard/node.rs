@@ -209,11 +209,11 @@ impl Watching for Shard {
     fn set_watching(&self, watching: bool) {
         let own = self.watching();
         if watching && !own.has_watchers.load(SeqCst) {
-            // Claim to need all revisions, until the shard reports how far its watchers have read.
+            // Mark all revisions as still needed by this shard's watchers, until the shard reports how far they have read.
             own.next.store(0, SeqCst);
         }
         own.has_watchers.store(watching, SeqCst);
-        // Wake the watch task in any case: a state may have been published before `has_watchers` was set.
+        // Always wake the task that delivers events: a view may have been published before `has_watchers` was set.
         self.news.set();
     }
 

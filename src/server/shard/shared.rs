@@ -35,7 +35,7 @@ pub struct Shared {
     pub limits: Limits,
     /// A random number that identifies this start of the member.
     pub start: u64,
-    /// Time of the start, in nanoseconds of Unix time.
+    /// When this member started, in nanoseconds of Unix time.
     pub started: i64,
     /// The origins that `--cors` allows.
     pub origins: Origins,
@@ -58,7 +58,7 @@ pub struct Shared {
     pub observers: Option<Observers>,
     /// Warnings about slow requests.
     pub slow: Arc<SlowLog>,
-    /// Counters for v2's statistics.
+    /// Counters for the statistics pages of the v2 API.
     pub v2_tally: Arc<Tally>,
     /// The CPU of each shard, the log shard's first.
     pub cpus: Vec<usize>,
@@ -67,7 +67,7 @@ pub struct Shared {
     pub watching: Vec<Watching>,
     /// Bytes of the store that count against the quota: its size without the free space.
     pub bytes_in_use: AtomicU64,
-    /// Requested defragmentations.
+    /// Counts the defragmentations of the store that shards have requested, and those that are done.
     pub defragment: Arc<Requests>,
     /// The progress of shards and log writes, for the service manager's watchdog.
     pub progress: Progress,
@@ -75,7 +75,7 @@ pub struct Shared {
     pub busiest: Option<Arc<Busiest>>,
     /// Reports of the other members, for the console.
     pub member_reports: MemberReports,
-    /// The load of the last hour, if the console is enabled.
+    /// Request rates and put latencies of the last hour, if the web console is enabled.
     pub samples: Samples,
     /// Hashes of the last compacted revisions.
     pub compaction_hashes: CompactionHashes,

@@ -27,7 +27,7 @@ const WAITED_PART: u32 = 20;
 /// Interval at which a waiting large read checks whether there is memory for its response.
 const MEMORY_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Lets everything else run that is ready, and lets the executor look for new packets.
+/// Yields until the shard's other runnable tasks have run, and the executor has polled for new packets.
 pub(super) async fn pause() {
     runtime::sleep(PAUSE_MIN).await;
 }
@@ -54,7 +54,7 @@ pub(super) async fn grant_turns<N: State>(shard: Rc<N>) {
 struct Waits(Option<File>);
 
 impl Waits {
-    /// Opens the kernel's counter for the calling thread.
+    /// Opens the calling thread's `schedstat`, in which the kernel counts the time spent waiting for a CPU.
     fn open() -> Self {
         // On a kernel without `schedstat`, the time spent waiting for a CPU counts as zero.
         Self(File::open("/proc/thread-self/schedstat").ok())

@@ -19,7 +19,8 @@ pub fn after(changes: Vec<Change>, auth: &Auth, now: Instant) -> (Arc<[Arc<Simpl
                     tokens.push(Arc::new(SimpleToken::new(Secret(token), user, hash, now)));
                 }
             }
-            // Drop the user's tokens made in this loop, which carry the new password hash. Older tokens fail by their old hash.
+            // The user was deleted or has a new password. Drop the user's tokens from this loop: they carry the new password hash
+            // and would stay valid. Older tokens are rejected because of their old hash.
             Change::Logout { user } => tokens.retain(|token| token.user() != &*user),
             Change::Disabled => {
                 tokens.clear();

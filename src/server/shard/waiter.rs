@@ -19,7 +19,7 @@ pub(super) enum Waiter {
     Call(Box<dyn Respond>),
     /// A put, a deletion or a transaction.
     Write(Box<dyn Reply>),
-    /// A change of v2's keys.
+    /// The caller of a write through the v2 API.
     V2(oneshot::Sender<V2Response>),
 }
 

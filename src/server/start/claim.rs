@@ -21,7 +21,7 @@ use crate::server::error::RunError;
 use crate::server::repair::{rejoin, restart};
 use crate::system::stop::Stop;
 
-/// The identity of this member, with what a start needs to know of its cluster.
+/// This member's identity as found at startup, with the members of the cluster that it joins, if any.
 pub struct Claim {
     /// The ids of the cluster and this member, and the initial members.
     pub identity: StoredIdentity,
@@ -58,7 +58,8 @@ impl Claim {
                     Some(Discovery::Dns(_)) => {
                         discovery::complete(config, &Resolver::new(stop), stop)?
                     }
-                    // Use `--initial-cluster`: a discovery token finds only the members of a new cluster.
+                    // Without DNS discovery, find the peers by `--initial-cluster`: a discovery token works only for a new
+                    // cluster.
                     _ => None,
                 };
                 let config = found.as_ref().unwrap_or(config);
@@ -106,7 +107,8 @@ fn of_new_cluster(
 ) -> Result<StoredIdentity, RunError> {
     let mut fresh = bootstrap::of_new_cluster(config);
     if let Some(Discovery::Dns(_)) = config.discovery {
-        // Clear all names, which the members publish later: their stores must be equal, but with DNS each knows only its own.
+        // With DNS discovery a member knows only its own name, but all stores must start equal. So clear the members' names,
+        // which they publish later.
         fresh.initial_members.iter_mut().for_each(|member| member.name.clear());
     }
     let own = MemberId(fresh.member_id);

@@ -85,7 +85,7 @@ pub fn create(
     fresh: Option<&StoredIdentity>,
 ) -> Result<(), DataDirError> {
     if fresh.is_some() {
-        // Check the directory again: it may have changed while this start waited for the other members.
+        // Check again that the data directory allows a first start: it may have changed during the wait for other members.
         check_first_start(config)?;
     }
     let created = create_directories(config, data_dir, fresh);
@@ -230,7 +230,7 @@ pub fn of_target(data_dir: &Path) -> Result<Vec<String>, DataDirError> {
     Ok(found)
 }
 
-/// Names that keep a restore to `data_dir` from using `wal_dir`, ascending. The log of a former member there does not count.
+/// Sorted names of the files in `wal_dir` that block a restore to `data_dir`. The log of `data_dir`'s former member does not.
 pub fn of_target_log(data_dir: &Path, wal_dir: &Path) -> Result<Vec<String>, DataDirError> {
     let mut found = entries(wal_dir)?;
     if log_owner::is_from(wal_dir, data_dir) {

@@ -26,7 +26,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The configuration, completed by the members that the flags for discovery find. `None` without these flags.
+/// A copy of `config` whose initial cluster is found by DNS or at a discovery cluster. `None` if no discovery is configured.
 ///
 /// # Errors
 /// The members cannot be found, or a signal ended the start.

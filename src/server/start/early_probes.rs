@@ -18,13 +18,13 @@ use crate::server::listeners::listen::Listening;
 use crate::system::executor::spawn;
 use crate::system::stop::{POLL_INTERVAL, Stop};
 
-/// A start that takes longer than this begins to answer probes. It is half of Kubernetes' default timeout for a probe.
+/// Time after which a member that is still starting begins to answer health probes: half of Kubernetes' default probe timeout.
 const DELAY: Duration = Duration::from_millis(500);
 
 /// Longest wait for open probe connections before the log shard takes the listeners. An idle connection causes the full wait.
 const GRACE: Duration = Duration::from_millis(250);
 
-/// Answers probes until it is dropped. Dropping it blocks until its descriptors of the listeners are closed.
+/// A thread that answers health probes while the member starts. Dropping this blocks until the thread has closed its listeners.
 pub struct EarlyProbes(Option<(Sender<()>, JoinHandle<()>)>);
 
 impl EarlyProbes {

@@ -227,7 +227,7 @@ fn spawn_shard<T: Future<Output = ()> + 'static>(
 /// Runs a shard that serves connections and nothing else.
 async fn run_shard(id: usize, shared: Arc<Shared>, options: net::Options, ends: ShardEnd) {
     let (to_log, at_shard) = ends;
-    // Connect both channels concurrently: each `connect` waits for the log shard's end.
+    // Connect the channels to and from the log shard concurrently: each `connect` waits until the log shard connects too.
     let (outbox, mut receiver) = zip(Outbox::connect(to_log), at_shard.connect()).await;
     let frontend = Frontend::start(Shard::new(id, shared, Uplink::Mesh(outbox)), options);
     while let Some(message) = receiver.recv().await {

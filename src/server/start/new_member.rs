@@ -146,7 +146,7 @@ impl NewMember {
         Ok(PlainDisk::open(&directory).map_err(|source| io_error("open", &directory, source))?)
     }
 
-    /// Completes the directory. The members in the store are replaced by those of the new cluster.
+    /// Completes the data directory and moves it into place. The members in `store` are replaced by those of the new cluster.
     ///
     /// # Errors
     /// For example, the disk is full.
@@ -158,8 +158,8 @@ impl NewMember {
         self.finish_with(Some(store), &hard_state, &[])
     }
 
-    /// Completes the directory of a member that continues its cluster. `entries` follow the store's last one. Without a store,
-    /// the member joins the cluster at its start.
+    /// Completes the data directory of a member that stays in its cluster. `entries` are the log after the last entry that
+    /// `store` has applied. Without a store, the member joins the cluster at its start.
     ///
     /// # Errors
     /// For example, the disk is full.
@@ -184,7 +184,7 @@ impl NewMember {
         Ok(())
     }
 
-    /// Where to write the log: in the build directory if it moves with the data directory, otherwise in `--wal-dir` itself.
+    /// Where to write the new log: in the temporary directory if the final rename moves it into place, otherwise in `--wal-dir`.
     fn log_directory(&self) -> PathBuf {
         let Some(wal_dir) = &self.target.wal_dir else {
             return log_dir(&self.lock.state_dir(), None);
@@ -200,7 +200,8 @@ impl NewMember {
         self.building.starts_with(&self.target.data_dir)
     }
 
-    /// Writes a checkpoint of `store`; `None` removes the store's files. True if the first release cannot read the result.
+    /// Writes a checkpoint of `store`; `None` removes the store's files. Returns whether the data need a format above `V1`, which
+    /// Urd's first release cannot read.
     async fn write_checkpoint(&self, store: Option<Store>) -> Result<bool, Error> {
         let disk = self.disk()?;
         let Some(mut store) = store else {

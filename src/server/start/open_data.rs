@@ -21,13 +21,13 @@ use crate::server::data_dir::{StoredIdentity, free_bytes, log_end};
 use crate::server::error::RunError;
 use crate::server::tasks::archiving::Feed;
 
-/// Attempts to open the log on a full disk. The kernel frees a killed process's files only some time after its end.
+/// Most attempts to open the log while the disk is full: the kernel frees a killed process's files only after a delay.
 const LOG_OPEN_ATTEMPTS: usize = 20;
 const LOG_OPEN_RETRY: Duration = Duration::from_millis(100);
 
 pub type MemberDriver = member::MemberDriver<runtime::Disk>;
 
-/// The data of a member, with the log applied to the checkpoint.
+/// A member's opened log and store, after the log's replay: the raft driver that owns both, and the store's directory.
 pub struct Data {
     pub driver: MemberDriver,
     pub disk: runtime::Disk,
@@ -77,7 +77,7 @@ impl Data {
     async fn force_new_cluster(&mut self, own: &Member) -> Result<(), RunError> {
         tracing::warn!("forcing a new cluster, with this member alone and all of its data");
         self.driver.force_new_cluster(own).map_err(RunError::Replay)?;
-        // The forced change of members is not in the log, so write a checkpoint with it before the next entry.
+        // `--force-new-cluster` changes the members without a log entry, so persist that in a checkpoint before the next entry.
         Ok(self.driver.write_checkpoint(&self.disk).await.map_err(Failure::from)?)
     }
 }

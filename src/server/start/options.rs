@@ -129,7 +129,7 @@ pub fn peer(
 ) -> peer::Options {
     let usual = peer::Options::new(cluster, member, seed, config.election_timeout);
     let PeerTimeouts { read, write } = config.network.peers;
-    // Raise a timeout to at least two ping intervals: an idle connection carries only pings.
+    // Peer read and write timeouts must span at least two ping intervals, since an idle connection carries only pings.
     let bounded = |timeout: Duration| timeout.max(2 * usual.ping_interval);
     peer::Options {
         identity: Some(Arc::clone(certificate)),

@@ -29,7 +29,7 @@ impl Resolver {
         Self { stop: stop.clone(), give_up: Instant::now() + PATIENCE, known: RefCell::default() }
     }
 
-    /// Whether both lists have URLs with the same addresses.
+    /// Whether two lists of peer URLs name the same addresses, once their host names are resolved.
     ///
     /// # Errors
     /// A name cannot be resolved.
@@ -109,7 +109,7 @@ impl Resolver {
         }
     }
 
-    /// Waits until the next attempt. Fails with `reason` if no time is left.
+    /// Sleeps before a failed DNS lookup is retried. Fails with `reason` after the resolver's deadline, or after a signal.
     fn pause(&self, reason: &str) -> Result<(), String> {
         let left = self.give_up.saturating_duration_since(Instant::now());
         if left.is_zero() || self.stop.is_set() {

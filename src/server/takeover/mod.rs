@@ -71,7 +71,7 @@ pub(super) const STATUS: &str = "taking over the data of etcd";
 /// Free space for the two small segments that the log has after a start, and for the first checkpoints.
 const SPARE_BYTES: u64 = 16 << 20;
 
-/// Completes the moves of a take-over or of `urdutl revert`, if a process was killed between them.
+/// Finishes moving files if a process was killed while it swapped etcd's for Urd's, or swapped them back (`urdutl revert`).
 pub(super) fn finish_interrupted(config: &Config) -> Result<(), DataDirError> {
     Files::new(&config.data_dir, config.wal_dir.as_deref()).finish_interrupted()
 }
@@ -218,7 +218,7 @@ impl<'a> TakeOver<'a> {
         self.files.remove_building().ok();
         let path = self.files.member.clone();
         let (free, needed) = (free_bytes(&path), self.database.database_bytes() + self.reserve());
-        // Ask for more than is free even if etcd's database would fit: many small keys take more space in Urd.
+        // Report a need above the free space even if etcd's database would fit: many small keys take more space in Urd.
         Error::NoSpace { path, free, needed: needed.max(free + self.reserve()) }
     }
 }

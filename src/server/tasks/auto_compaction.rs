@@ -19,7 +19,7 @@ use crate::api::node::{Log, State};
 use crate::config::AutoCompaction;
 use crate::server::shard::Shard;
 
-/// Number of times that the periodic mode records the revision per retention period, or per hour if the period is longer.
+/// Periodic compaction samples the store's revision this many times per retention period, or per hour if the period is longer.
 const NOTES: u32 = 10;
 const NOTED_PERIOD_MAX: Duration = Duration::from_secs(3600);
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
@@ -50,7 +50,7 @@ pub async fn run(shard: Rc<Shard>, mode: AutoCompaction) {
 #[derive(Debug, Default)]
 struct Plan {
     interval: Duration,
-    /// The newest revision at each interval of the last period.
+    /// Samples of the store's revision over the last retention period, oldest first. Periodic compaction compacts to the oldest.
     noted: VecDeque<Revision>,
     notes_max: usize,
     notes_since_compaction: u32,
@@ -72,7 +72,7 @@ impl Plan {
         Some(Self { interval, notes_max, retention, ..Self::default() })
     }
 
-    /// To be called at each interval. Returns the revision to compact to, if that is due.
+    /// The revision to compact to, if a compaction is due. Call it once per `self.interval` with the store's current revision.
     fn next(&mut self, newest: Revision) -> Option<Revision> {
         if let Some(retention) = self.retention {
             return Some(Revision(newest.0 - retention)).filter(|revision| revision.0 > 0);

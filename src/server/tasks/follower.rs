@@ -85,13 +85,14 @@ impl Member for Link {
     }
 }
 
-/// Starts the thread that copies from etcd, and proposes its changes until the member stops. `directory` takes etcd's snapshots.
+/// Starts the thread that copies from etcd, and proposes its changes until the member stops. Snapshots downloaded from etcd are
+/// stored in `directory`.
 pub async fn run(shard: Rc<Shard>, client: Client, directory: PathBuf) {
     let (proposals, mut arrived) = mpsc::unbounded_channel();
     let link = Link { shared: Arc::clone(shard.shared()), proposals };
     let cpus = shard.shared().cpus.clone();
     let thread = urd_base::thread::spawn("urd-follow", move || {
-        // An error is ignored: the thread also works on the CPU of the executor that started it.
+        // Ignore a failure to set the CPU affinity: the thread then shares the CPU of the executor that started it.
         urd_runtime::place(&cpus).ok();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         match runtime {

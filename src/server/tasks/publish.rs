@@ -29,9 +29,8 @@ pub fn is_published(published: &Published, own: &Member) -> bool {
         .is_some_and(|member| member.name == own.name && member.client_ur_ls == own.client_ur_ls)
 }
 
-/// Proposes `own` whenever the list of members differs from it, until clients are served.
-///
-/// Once is not enough: while the member starts, it may apply older entries with the name of an earlier start.
+/// Proposes this member's name and client URLs (`own`) whenever the list of members has others, until clients are served. Once is
+/// not enough: while the member starts, it may apply older entries with the name of an earlier start.
 pub async fn run(shard: Rc<Shard>, own: Member) {
     while shard.is_starting() {
         let published = shard.published();

@@ -6,7 +6,7 @@ use crate::rpc::reply::{Respond, callback};
 pub fn log_response(what: &'static str) -> Box<dyn Respond> {
     callback(move |response| match response {
         Ok(_) => tracing::debug!("done: {what}"),
-        // A failure is harmless, since the caller checks again later: a client was faster, or the leader has changed.
+        // A failed proposal is harmless, since its task checks again later. A client did the same first, or the leader changed.
         Err(status) => tracing::debug!("did not {what}: {}", status.message),
     })
 }

@@ -41,8 +41,8 @@ pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
     .detach();
 }
 
-/// The growth of a member's counter in a second, by that member's clock. `None` if a report is missing, or if the member was
-/// restarted between the reports.
+/// The increase per second of `counter` between `member`'s reports in `before` and `after`, by that member's clock. `None` if a
+/// report is missing, or if the member restarted between them.
 fn rate(
     member: MemberId,
     before: &[Reported],

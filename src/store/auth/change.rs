@@ -36,7 +36,7 @@ impl Store {
         &self.auth_changes
     }
 
-    /// Applies a request for which its caller has permission.
+    /// Applies a request of the Auth API, such as adding a user. The caller's permission must already be checked.
     pub(crate) fn change_auth(&mut self, request: &AuthRequest) -> Result<Response, Rejected> {
         let Self { engine, state, auth_changes: changes, .. } = self;
         Editor { engine, auth: &mut state.auth, changes }.apply(request)?;
@@ -106,7 +106,7 @@ struct Editor<'a> {
 }
 
 impl Editor<'_> {
-    /// Mutable access to the users and roles. Copies them first if a published view shares them, so logins do not call it.
+    /// Mutable access to the users and roles. It copies them all if a published view shares them, so use it only for changes.
     fn auth_mut(&mut self) -> &mut Auth {
         Arc::make_mut(self.auth)
     }

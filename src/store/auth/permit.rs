@@ -28,7 +28,7 @@ use crate::command::Command;
 use crate::lease::{Lease, attached};
 use crate::view::View;
 
-/// Checks a request against the state of `reader`, while authentication is enabled.
+/// Checks that `caller` has the permissions for `command`. Call it only while authentication is enabled.
 pub(crate) fn permit(
     auth: &Auth,
     reader: &Reader,
@@ -132,7 +132,7 @@ impl<'a> Permit<'a> {
 }
 
 impl View {
-    /// Checks a request against this view. `Ok` while authentication is disabled.
+    /// Checks that `caller` may run `command`, by this view's users and roles. `Ok` while authentication is disabled.
     pub fn permit(&self, caller: Option<&Caller>, command: &Command) -> Result<(), Rejected> {
         if !self.auth().is_enabled() {
             return Ok(());
@@ -140,7 +140,7 @@ impl View {
         permit(self.auth(), self.snapshot(), caller, command)
     }
 
-    /// Checks a read-only transaction against this view. `Ok` while authentication is disabled.
+    /// Checks that `caller` may run a read-only transaction, by this view's roles. `Ok` while authentication is disabled.
     pub fn permit_txn(
         &self,
         caller: Option<&Caller>,

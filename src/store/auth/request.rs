@@ -127,7 +127,7 @@ impl fmt::Debug for AuthRequest {
     }
 }
 
-/// Omits the token.
+/// Prints a login without its token, which is a secret.
 impl fmt::Debug for Authenticate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { user, revision, .. } = self;

@@ -301,7 +301,7 @@ impl Auth {
         self.roles.remove(name);
     }
 
-    /// Drops the cached ranges of each set of roles that contains `role`. Earlier states keep their caches.
+    /// Drops the cached permitted key ranges of each set of roles that contains `role`. Older views keep their caches.
     fn forget_grants(&mut self, role: &str) {
         let combinations = self.combinations.iter_mut();
         let concerned = combinations.filter(|it| it.roles.iter().any(|name| name == role));
@@ -347,8 +347,8 @@ impl Auth {
         self.check_revision(caller)
     }
 
-    /// Checks that the caller has the role `root`. `Ok` while authentication is disabled. As in etcd, the caller's revision
-    /// does not count.
+    /// Checks that the caller has the role `root`. `Ok` while authentication is disabled. As in etcd, the auth revision of the
+    /// caller's credentials is not checked.
     pub fn check_root(&self, caller: Option<&Caller>) -> Result<(), Rejected> {
         if !self.is_enabled {
             return Ok(());
@@ -361,7 +361,7 @@ impl Auth {
         if user.is_root { Ok(()) } else { Err(Rejected::PermissionDenied) }
     }
 
-    /// Rejects a read unless the caller's auth revision equals this state's. A newer one means that this member lags.
+    /// Rejects a read if the caller's auth revision is not the current one. If the caller's is newer, this member lags.
     pub(super) fn check_revision(&self, caller: Option<&Caller>) -> Result<(), Rejected> {
         match caller {
             Some(caller) if caller.revision != self.revision => Err(Rejected::AuthOldRevision),
@@ -432,7 +432,7 @@ impl fmt::Debug for Auth {
     }
 }
 
-/// The `auth` record with these values; `None` for the defaults of a new cluster, which need no record.
+/// Encodes the record of whether auth is enabled, and its revision. `None` for a new cluster's defaults, which need no record.
 pub(crate) fn numbers(is_enabled: bool, revision: u64) -> Option<[u8; NUMBERS_BYTES]> {
     let auth = Auth { is_enabled, revision: revision.max(FIRST_REVISION), ..Auth::default() };
     (auth != Auth::default()).then(|| auth.numbers())

@@ -82,7 +82,7 @@ impl Store {
         Poll::Ready(Ok(Response::Mirror))
     }
 
-    /// Applies a step, except for its changes of keys, which it leaves in `unwritten`.
+    /// Applies a migration step, except for its key changes: it leaves those in `unwritten`, for the caller to write.
     fn take_step(
         &mut self,
         index: Index,
@@ -146,8 +146,8 @@ impl Store {
         self.compact_source(request.raised)
     }
 
-    /// Whether a snapshot is being copied. Compacted changes are not removed meanwhile: a deletion could go while an older
-    /// version of its key stays, and the key would be back.
+    /// Whether a migration is copying its source's snapshot. Compacted changes are not removed meanwhile: a deletion could be
+    /// removed while an older version of its key stays, and the key would reappear.
     pub(crate) fn is_copying(&self) -> bool {
         self.mirror().is_some_and(|mirror| mirror.phase() == Phase::Copying)
     }
@@ -191,14 +191,14 @@ impl Store {
         mirror.snapshot_compacted = compacted;
         mirror.source_revision = mirror.source_revision.max(revision);
         if self.state.meta.revision > Revision(mirror.revision.max(1)) {
-            // An earlier copy was removed. Raise the revision and compact, so that its watchers learn that they missed changes.
+            // The migration restarts its copy. Raise the revision and compact, so that watchers learn that they missed changes.
             self.state.meta.revision = self.state.meta.revision.max(Revision(revision));
             self.compact_source(compacted)?;
         }
         Ok(())
     }
 
-    /// Checks changes, and records the progress that they make. Returns them once their revision is complete.
+    /// Validates copied key changes, and advances the migration. Returns them for writing once their revision is complete.
     fn take_changes(
         &mut self,
         mirror: &mut Mirror,
@@ -232,7 +232,7 @@ impl Store {
         Ok(changes)
     }
 
-    /// All changes of a revision whose first parts came with earlier entries.
+    /// Reassembles the copied changes of a revision that was split over several raft entries. `last` is the final part.
     fn join_staged(&self, mirror: &Mirror, last: &Changes) -> Result<Vec<Change>, Rejected> {
         let (mut changes, mut pieces) = (Vec::new(), Vec::new());
         for part in 0..mirror.staged {
@@ -300,7 +300,7 @@ impl Store {
         if !is_copying || mirror.revision > mirror.snapshot_revision {
             return Err(Rejected::MirrorMismatch);
         }
-        // Advance to the snapshot's revision. The last copied change may be older, if later ones were compacted.
+        // Advance to the revision of the source's snapshot. The last copied change may be older, if later ones were compacted.
         mirror.revision = mirror.snapshot_revision;
         self.state.meta.revision = self.state.meta.revision.max(Revision(mirror.revision));
         mirror.set_phase(Phase::Following);
@@ -349,7 +349,8 @@ impl Store {
         Ok(())
     }
 
-    /// Removes copied data. The first `Clear` step removes all changes, since nobody reads them until the last step.
+    /// Removes the data that a migration has copied. Of several `Clear` requests, the first already removes all keys, since
+    /// nobody reads them before the last.
     fn clear_copy(&mut self, mirror: &mut Mirror, request: Clear) -> Result<(), Rejected> {
         if !matches!(mirror.phase(), Phase::Copying | Phase::Following) {
             return Err(Rejected::MirrorMismatch);
@@ -374,7 +375,7 @@ impl Store {
     }
 }
 
-/// Whether the changes are in order, later than revision `after`, and have valid numbers.
+/// Whether copied key changes are in order and later than revision `after`, and have valid keys, revisions and versions.
 fn is_valid(after: i64, changes: &[Change]) -> bool {
     let Some(after) = revision(after) else { return false };
     let mut last = ChangeId { main: after, sub: u32::MAX };

@@ -15,7 +15,7 @@ use crate::keys::HOLD_KEY;
 /// The record that keeps the leases copied from etcd from expiring after a migration, while etcd may still renew them.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Hold {
-    /// The id of etcd's cluster.
+    /// The id of the etcd cluster from which the held leases were migrated.
     #[prost(uint64, tag = "1")]
     pub cluster_id: u64,
     /// Raft index of the entry that ended the migration.
@@ -39,7 +39,7 @@ impl Hold {
         granted.0 <= self.index
     }
 
-    /// Reads the hold's record, if there is one. Fails if it is damaged.
+    /// Reads the record that keeps leases migrated from etcd from expiring, if the store has one. Fails if it is damaged.
     pub(crate) fn open(reader: &Reader) -> Result<Option<Self>, Fault> {
         reader.get(HOLD_KEY).map(Self::decode).transpose().map_err(|error| {
             Fault::new(&format!("the record of held leases is not readable: {error}"))

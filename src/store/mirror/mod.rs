@@ -53,7 +53,7 @@ pub struct Mirror {
     /// The compacted revision of the source's latest snapshot, negative if there was no compaction.
     #[prost(int64, tag = "6")]
     pub snapshot_compacted: i64,
-    /// In [`Phase::Switching`]: whether compactions, leases and users match etcd's.
+    /// In [`Phase::Switching`]: whether the copied compactions, leases and users match those of the source etcd.
     #[prost(bool, tag = "8")]
     pub is_settled: bool,
     /// Counts the attempts to switch over from etcd: how often the phase became [`Phase::Switching`].
@@ -70,11 +70,11 @@ pub struct Mirror {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum Phase {
-    /// The cluster copies a snapshot. Its data are incomplete.
+    /// This cluster is copying a snapshot of the source cluster, so its own data are incomplete.
     Copying = 0,
     /// The cluster has a complete copy of the source, and applies each new change of the source.
     Following = 1,
-    /// etcd takes no writes any more. Leases, users and compactions are compared once more.
+    /// The source etcd takes no more writes. Its leases, users and compactions are compared with the copy once more.
     Switching = 2,
     /// An operator ended the migration. The data stay as they are.
     Aborted = 3,
@@ -93,7 +93,7 @@ pub enum Step {
     /// Begins a migration. The store must be empty.
     #[prost(message, tag = "1")]
     Begin(Begin),
-    /// Names the snapshot that the next changes come from.
+    /// Announces the revisions of the source cluster's snapshot from which the following key changes are copied.
     #[prost(message, tag = "2")]
     Snapshot(Snapshot),
     #[prost(message, tag = "3")]
@@ -109,7 +109,7 @@ pub enum Step {
     /// Compacts the copy to the revision to which the source has compacted.
     #[prost(message, tag = "7")]
     Compaction(Compaction),
-    /// Removes copied data, to begin again.
+    /// Removes the data copied from the source cluster, so that copying can start over.
     #[prost(message, tag = "8")]
     Clear(Clear),
     #[prost(message, tag = "9")]
@@ -129,7 +129,7 @@ pub enum Step {
 }
 
 impl MirrorRequest {
-    /// Whether `is_valid` holds for all values.
+    /// Whether the values of all key changes in this migration step have a known form and satisfy `is_valid`.
     pub(super) fn all_values(&self, is_valid: impl Fn(Value<'_>) -> bool) -> bool {
         let Some(Step::Changes(request)) = &self.step else { return true };
         request.changes.iter().all(|change| change.stored_value().is_some_and(&is_valid))
@@ -167,7 +167,7 @@ pub struct Begin {
 pub struct Snapshot {
     #[prost(int64, tag = "1")]
     pub revision: i64,
-    /// The compacted revision, negative if there was no compaction.
+    /// The compacted revision of the source cluster's snapshot, negative if there was no compaction.
     #[prost(int64, tag = "2")]
     pub compacted: i64,
 }
@@ -185,13 +185,13 @@ impl Mirror {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Changes {
-    /// The value that [`Mirror::revision`] must have before these changes.
+    /// The revision up to which the source must already be copied ([`Mirror::revision`]) for these key changes to apply.
     #[prost(int64, tag = "1")]
     pub after: i64,
     /// The changes, in the order of revisions and sub-revisions.
     #[prost(message, repeated, tag = "2")]
     pub changes: Vec<Change>,
-    /// The newest revision that etcd has reported.
+    /// The source etcd's newest revision, as last reported to this cluster's leader.
     #[prost(int64, tag = "3")]
     pub source_revision: i64,
     /// Position of this entry, from 0, among those that carry one revision that is too large for a single entry.
@@ -230,7 +230,7 @@ pub struct Change {
     pub form: u32,
 }
 
-/// Changes of keys that a step has accepted and not written yet.
+/// Key changes from the source cluster that a migration step has accepted, but not yet written to the store.
 pub(crate) type Unwritten = std::vec::IntoIter<Change>;
 
 impl Change {
@@ -255,7 +255,7 @@ pub struct Copied {}
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Leases {
-    /// New and changed leases.
+    /// The source cluster's leases to create or update in the copy.
     #[prost(message, repeated, tag = "1")]
     pub set: Vec<Lease>,
     /// Ids of leases that the source no longer has. A lease that still has keys in the copy stays, and must be listed again.
@@ -270,7 +270,7 @@ pub struct Lease {
     /// The granted TTL, in seconds.
     #[prost(int64, tag = "2")]
     pub ttl: i64,
-    /// The remaining TTL, in seconds. 0: the whole granted TTL.
+    /// The lease's remaining TTL at the source cluster, in seconds. 0: the whole granted TTL.
     #[prost(int64, tag = "3")]
     pub remaining: i64,
 }
@@ -292,7 +292,7 @@ pub struct Users {
     pub is_marked: bool,
 }
 
-/// Omits the password hashes.
+/// Prints a summary of the copied users, without their password hashes.
 impl std::fmt::Debug for Users {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Users")
@@ -316,7 +316,7 @@ pub struct Clear {
     /// Earlier releases remove copied changes only up to this revision, to keep an entry short. This release removes all at once.
     #[prost(int64, tag = "1")]
     pub up_to: i64,
-    /// Marks the last step of clearing a copy, which also removes the leases. Copying restarts at revision 0.
+    /// Whether this is the last step of removing the copied data. It also removes the leases, and copying restarts at revision 0.
     #[prost(bool, tag = "2")]
     pub is_last: bool,
 }
@@ -343,7 +343,7 @@ pub struct Finish {
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Failover {
-    /// The last revision that was copied. Must equal [`Mirror::revision`].
+    /// The last revision copied from the source cluster before the failover. Must equal [`Mirror::revision`].
     #[prost(int64, tag = "1")]
     pub revision: i64,
     /// The revision to which a failover raises the store. All revisions before it are compacted.
@@ -362,7 +362,7 @@ pub(super) fn read(reader: &Reader) -> Result<Option<Mirror>, prost::DecodeError
     reader.get(MIRROR_KEY).map(Mirror::decode).transpose()
 }
 
-/// The revision that a request names, if it is in range.
+/// Converts a number from a migration step to a revision. `None` if it is negative or above `NUMBER_MAX`.
 fn revision(number: i64) -> Option<Revision> {
     let is_valid = u64::try_from(number).is_ok_and(|number| number <= urd_base::limits::NUMBER_MAX);
     is_valid.then_some(Revision(number))

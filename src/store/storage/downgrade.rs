@@ -53,7 +53,7 @@ fn write_file(view: &View, path: &std::path::Path) -> io::Result<()> {
     let file = std::fs::File::options().write(true).open(path)?;
     view.build_tree(|offset, piece| {
         std::os::unix::fs::FileExt::write_all_at(&file, &piece, offset)?;
-        // Flush each piece: a write to the log would otherwise wait for all unflushed data.
+        // Sync after each piece of the tree: a write to the raft log would otherwise wait for all of the tree's dirty pages.
         file.sync_data()
     })
 }
@@ -79,7 +79,7 @@ impl Stream {
         Ok(Self::Tree(Box::new(tree::Export::new(tree?))))
     }
 
-    /// Sets a smaller size of chunks.
+    /// Lowers the size of the chunks in which the snapshot is sent to about `bytes`.
     #[must_use]
     pub fn in_chunks_of(self, bytes: usize) -> Self {
         match self {

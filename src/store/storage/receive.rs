@@ -27,7 +27,7 @@ impl<D: Disk> Import<D> {
         Self { disk, stream: None }
     }
 
-    /// Writes the next chunk, and flushes it.
+    /// Writes the next chunk of the received snapshot to disk, and flushes it.
     pub async fn write(mut self, chunk: &[u8]) -> Result<Self, Failure> {
         let disk = self.disk.clone();
         let stream = match self.stream.take() {
@@ -53,7 +53,7 @@ impl<D: Disk> Import<D> {
         Ok(self)
     }
 
-    /// Makes the data durable. Fails if the stream is not complete, or if the engine could not read the files.
+    /// Makes the received snapshot durable. Fails if it is incomplete, or if the engine cannot read its files.
     pub async fn finish(self) -> Result<Incoming<D>, Failure> {
         let disk = &self.disk;
         let import = match self.stream {

@@ -47,7 +47,7 @@ enum Wrong {
 #[derive(Default)]
 pub(super) struct Assembly {
     intake: Intake,
-    /// The expected number of the next chunk.
+    /// The sequence number that the next received chunk of the snapshot must have.
     chunk: u64,
     builder: Option<Builder>,
     is_ended: bool,
@@ -59,7 +59,7 @@ struct Intake {
     bytes: Vec<u8>,
     /// Number of buffered bytes that were already consumed.
     taken: usize,
-    /// Offset in the stream of the first buffered byte.
+    /// Offset of the first buffered byte in the received snapshot stream.
     before: u64,
     checksum: crc32fast::Hasher,
 }
@@ -107,12 +107,12 @@ impl Assembly {
         Ok(())
     }
 
-    /// Returns the pages to write next. Their ids rise by one, from `FIRST_PAGE`.
+    /// Takes the assembled pages, for the caller to append to the tree's file. Their ids are consecutive, from `FIRST_PAGE`.
     pub(super) fn pages(&mut self) -> Vec<u8> {
         self.builder.as_mut().map(|builder| std::mem::take(&mut builder.out)).unwrap_or_default()
     }
 
-    /// Returns the bitmap of free pages, which ends the file, and the meta page. Fails unless the stream has ended.
+    /// Returns the bitmap of free pages, which ends the tree's file, and the meta page. Fails if the snapshot is incomplete.
     pub(super) fn finish(&self) -> Result<(Vec<u8>, Meta), Failure> {
         let tree = self.builder.as_ref().filter(|_| self.is_ended);
         let Some((builder, root)) = tree.and_then(|builder| Some((builder, builder.root?))) else {
@@ -140,7 +140,7 @@ impl Assembly {
         Failure::Refused(format!("chunk {}, byte {offset} of the stream: {wrong}", self.chunk))
     }
 
-    /// Checks a chunk's number and length.
+    /// Checks that a received snapshot chunk has the expected sequence number, and is not too long.
     fn number(&self, chunk: &[u8]) -> Result<(), Mismatch> {
         let Some(number) = chunk.first_chunk::<CHUNK_HEAD_BYTES>() else {
             return Err(Mismatch::new("a chunk", format!("{} bytes", chunk.len())));
@@ -187,7 +187,7 @@ impl Assembly {
     }
 }
 
-/// Checks the end of the stream. `checksum` covers all bytes before it.
+/// Checks the page count and the CRC in `found`, a snapshot stream's trailer. `checksum` covers all bytes before the trailer.
 fn check_end(found: &[u8], pages: u64, mut checksum: crc32fast::Hasher) -> Result<(), Mismatch> {
     let end = stream::end(pages);
     if !found.starts_with(&end) {
@@ -234,7 +234,7 @@ impl Wanted {
 
 /// A received page whose children or overflow pages have not all arrived.
 struct Frame {
-    /// The page's id at the sender.
+    /// The page's id in the tree of the member that sends the snapshot.
     page: PageId,
     node: Box<Node>,
     /// Index of the page's cell that is being verified.
@@ -260,7 +260,7 @@ impl Frame {
 
 struct Builder {
     header: Header,
-    /// The node or overflow pages that the stream must have next. `None` once the root is complete.
+    /// The tree node or overflow pages that must come next in the snapshot stream. `None` once the whole tree has arrived.
     wanted: Option<Wanted>,
     /// The nodes that are not complete yet, from the root down.
     stack: Vec<Frame>,
@@ -268,7 +268,7 @@ struct Builder {
     records: u64,
     /// The next page id to give out.
     next: PageId,
-    /// Complete pages that the caller has not taken for writing yet.
+    /// Verified and renumbered pages that are yet to be taken for writing to the tree's file.
     out: Vec<u8>,
     root: Option<PageId>,
 }
@@ -297,7 +297,7 @@ impl Builder {
         })
     }
 
-    /// Pages received so far.
+    /// Number of the snapshot's pages received so far.
     fn pages(&self) -> u64 {
         self.next.0 - FIRST_PAGE.0 + self.stack.len() as u64
     }
@@ -385,7 +385,7 @@ impl Builder {
         Ok(id)
     }
 
-    /// Determines the next page that the stream must have, and completes the pages whose cells are all verified.
+    /// Determines the page that must come next in the snapshot stream, and outputs the pages whose cells are all verified.
     fn advance(&mut self) -> Result<Option<Wanted>, Damage> {
         while let Some(frame) = self.stack.last_mut() {
             if frame.cell == frame.node.count() {
@@ -420,7 +420,7 @@ impl Builder {
         Ok(None)
     }
 
-    /// Completes the page on top of the stack: gives it an id, and stores that id in its parent.
+    /// Outputs the deepest pending tree node, whose children have all arrived, under a new page id that it stores in the parent.
     fn complete(&mut self) -> Result<(), Damage> {
         let Some(Frame { page, node, .. }) = self.stack.pop() else { return Ok(()) };
         if node.kind() == Kind::Leaf {
@@ -453,7 +453,7 @@ fn bounded(page: PageId, wanted: Wanted) -> Result<Option<Wanted>, Damage> {
     Ok(Some(wanted))
 }
 
-/// Remembers the previous key or separator of the stream, to check that keys ascend.
+/// Remembers the previous leaf key or branch separator of a received snapshot, to check that keys ascend.
 #[derive(Default)]
 struct Order {
     last: Vec<u8>,
@@ -461,7 +461,7 @@ struct Order {
 }
 
 impl Order {
-    /// Checks that keys rise. A separator is after all keys before it, and at or before those that follow.
+    /// Checks that `key` sorts after the snapshot's previous key. Only a leaf key may equal the branch separator before it.
     fn check_next(&mut self, frame: &Frame, key: &[u8]) -> Result<(), Damage> {
         let kind = frame.node.kind();
         let follows = match (self.kind, kind) {

@@ -57,7 +57,7 @@ impl Child {
 #[derive(Default)]
 struct Branch {
     children: Vec<Child>,
-    /// Bytes that the children take in a page.
+    /// Bytes of the branch page that the references to its children and their separator keys take.
     bytes: usize,
 }
 
@@ -97,7 +97,7 @@ impl Build {
         self.records += 1;
     }
 
-    /// Returns the complete pages. In the file they follow those of the last call, or begin at `BEGIN_BYTES`.
+    /// Takes the pages built so far. In the tree's file they follow those of the previous call, or begin at `BEGIN_BYTES`.
     pub(crate) fn take_pages(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.out)
     }

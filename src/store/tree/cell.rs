@@ -21,7 +21,7 @@ pub(super) const FLAG_COUNTED: u8 = 1;
 pub(super) const FLAG_KEY_IN_RUN: u8 = 2;
 pub(super) const FLAG_VALUE_IN_RUN: u8 = 4;
 
-/// Offsets within a cell.
+/// Byte offsets of the fields in the header of a B+tree cell.
 pub(super) const KEY_LEN_AT: usize = 1;
 pub(super) const VALUE_LEN_AT: usize = 3;
 pub(super) const CHILD_AT: usize = 3;
@@ -147,7 +147,7 @@ pub(super) struct LeafCell<'a> {
 }
 
 impl<'a> LeafCell<'a> {
-    /// Reads the cell that starts `bytes`.
+    /// Decodes the leaf cell at the start of `bytes`.
     #[inline]
     pub(super) fn read(bytes: &'a [u8]) -> LeafCell<'a> {
         let flags = bytes[0];
@@ -170,7 +170,7 @@ impl<'a> LeafCell<'a> {
         LEAF_HEAD_BYTES + self.key.len() + self.value.len()
     }
 
-    /// Writes the cell; `out` is exactly as long as it.
+    /// Encodes the leaf cell into `out`, which must have exactly the cell's encoded length.
     pub(super) fn write(&self, out: &mut [u8]) {
         let counted = if self.counted { FLAG_COUNTED } else { 0 };
         let value_flag = if self.value.run().is_some() { FLAG_VALUE_IN_RUN } else { 0 };
@@ -199,7 +199,7 @@ impl BranchCell<'_> {
         BRANCH_HEAD_BYTES + self.key.len()
     }
 
-    /// Writes the cell; `out` is exactly as long as it.
+    /// Encodes the branch cell into `out`, which must have exactly the cell's encoded length.
     pub(super) fn write(&self, out: &mut [u8]) {
         write_head(out, self.key.flag(), self.key.len());
         out[CHILD_AT..CHILD_AT + 8].copy_from_slice(&self.child.0.to_le_bytes());

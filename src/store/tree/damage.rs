@@ -17,7 +17,7 @@ impl Damage {
     }
 }
 
-/// A difference between expected and found bytes that is not yet attributed to a page.
+/// The expected and the found content of a failed check. `Mismatch::at` adds the id of the damaged page.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected}, found {found}")]
 pub(super) struct Mismatch {

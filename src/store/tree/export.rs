@@ -17,7 +17,7 @@ pub struct Export {
     stack: Vec<Reference>,
     /// The bytes of the next chunk so far. After a long value they may exceed one chunk.
     chunk: Vec<u8>,
-    /// The number of the next chunk.
+    /// The sequence number for the header of the exported tree's next chunk.
     number: u64,
     pages: u64,
     checksum: crc32fast::Hasher,
@@ -45,18 +45,18 @@ impl Export {
         export
     }
 
-    /// Sets a smaller chunk size.
+    /// Limits the chunks in which the tree is exported to `bytes` bytes. It cannot raise the default limit.
     pub fn in_chunks_of(self, bytes: usize) -> Export {
         Export { chunk_bytes: bytes.clamp(CHUNK_HEAD_BYTES + 1, CHUNK_BYTES), ..self }
     }
 
-    /// The approximate fraction that is done, 0 to 1.
+    /// The approximate fraction of the tree's pages that is already exported, 0 to 1.
     pub fn progress(&self) -> f64 {
         self.pages as f64 / self.tree.meta.end.0.max(self.pages).max(1) as f64
     }
 
-    /// The next chunk, of [`CHUNK_BYTES`] at most; `None` after the last one. It may wait for the disk, so do not call it on
-    /// a shard. An error means that a page of this member's own file is damaged; the stream cannot be continued.
+    /// The exported tree's next chunk, of [`CHUNK_BYTES`] at most; `None` after the last one. It may wait for the disk, so do not
+    /// call it on a shard. An error means that a page of this member's own file is damaged; the export cannot continue.
     pub fn next_chunk(&mut self) -> Result<Option<Bytes>, Damage> {
         while self.chunk.len() < self.chunk_bytes && !self.is_ended {
             match self.stack.pop() {
@@ -77,7 +77,7 @@ impl Export {
         Ok(Some(Bytes::from(chunk)))
     }
 
-    /// Appends a page to the chunk, and schedules the pages that it refers to as the next ones.
+    /// Copies a page of the tree into the export's current chunk, and queues the pages that it refers to for export next.
     fn page(&mut self, next: Reference) -> Result<(), Damage> {
         let begin = self.chunk.len();
         self.tree.map.copy(next.shape, next.page, &mut self.chunk)?;

@@ -38,7 +38,7 @@ pub enum Format {
     V1 = 1,
     /// Adds records that the first release does not know and must not ignore: users and roles, or a migration.
     V2 = 2,
-    /// Adds compressed values.
+    /// The checkpoint format that extends `V2` with compressed values.
     V3 = 3,
 }
 
@@ -61,7 +61,7 @@ impl fmt::Display for Format {
 /// Index and term of the last raft entry that a checkpoint contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
-    /// The last applied entry.
+    /// The index of the last raft entry that the checkpoint contains.
     pub index: Index,
     pub term: Term,
 }
@@ -86,8 +86,8 @@ pub struct Meta {
     pub stamp: Stamp,
 }
 
-/// The format of meta page `place`, if a later version has written it. Such a version may change everything after this
-/// number. If the rest of the page is valid in our own format, the number is damaged, and the result is `None`.
+/// The format number in meta page `place`, if a later release has written the page. That release may change all later fields.
+/// `None` also if the page's checksum matches with a known format number: then the stored number is only damaged.
 pub(super) fn later_format(place: PageId, page: &[u8]) -> Option<u32> {
     let format = u32_at(page, META_FORMAT_AT);
     if !page.starts_with(&MAGIC) || format <= Format::NEWEST as u32 {

@@ -10,18 +10,18 @@ pub struct Import<D: Disk> {
     name: &'static str,
     file: D::File,
     assembly: Assembly,
-    /// File offset of the next page.
+    /// The offset in the tree's file at which the next received page is written.
     end: u64,
 }
 
 impl<D: Disk> Import<D> {
-    /// Begins the file `name`, which must not exist.
+    /// Creates the file `name`, which must not exist, for a B+tree that arrives in chunks.
     pub async fn begin(disk: D, name: &'static str) -> Result<Self, Failure> {
         let file = disk.open_cached(name).await.map_err(Failure::of(&disk, "create", name))?;
         Ok(Self { disk, name, file, assembly: Assembly::default(), end: BEGIN_BYTES })
     }
 
-    /// Verifies the next chunk, and writes the pages that it completes. After an error nothing more can be written.
+    /// Verifies the tree's next chunk, and writes the pages that it completes. After an error the import cannot continue.
     pub async fn write(&mut self, chunk: &[u8]) -> Result<(), Failure> {
         self.assembly.take(chunk)?;
         let pages = self.assembly.pages();
@@ -30,7 +30,7 @@ impl<D: Disk> Import<D> {
         self.write_at(offset, pages).await
     }
 
-    /// Completes the file. Fails if the stream is not complete.
+    /// Completes the imported tree's file with its meta page, and closes it. Fails if chunks are still missing.
     pub async fn finish(self) -> Result<(), Failure> {
         let (set, meta) = self.assembly.finish()?;
         self.write_at(self.end, set).await?;

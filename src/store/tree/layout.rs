@@ -19,7 +19,7 @@ pub(super) const FIRST_PAGE: PageId = PageId(2);
 
 const _: () = assert!(PAGES_MAX as u128 * PAGE_BYTES as u128 == 1 << 40);
 
-/// Offsets within a trailer.
+/// Byte offsets of the fields in a page's trailer: the page id, zero padding, and the checksum.
 pub(super) const TRAILER_PAGE_AT: usize = 0;
 pub(super) const TRAILER_ZERO_AT: usize = 8;
 pub(super) const TRAILER_CRC_AT: usize = 12;

@@ -15,7 +15,7 @@ use super::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, run_pages};
 /// The type of page that a reference expects: a tree node, or overflow pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
-    /// A leaf or a branch.
+    /// A page with a leaf or a branch of the B+tree.
     Node,
     Run,
 }
@@ -27,7 +27,7 @@ enum Bytes {
 
 pub(super) struct Map {
     bytes: Bytes,
-    /// The file's name for messages.
+    /// The name of the mapped file, for error messages.
     name: String,
     /// The highest valid page version. A newer page was written by a later checkpoint that is lost.
     version_max: u64,
@@ -42,7 +42,7 @@ impl Map {
         Ok(Map { bytes: Bytes::Mapped(mapped), name, version_max: u64::MAX })
     }
 
-    /// Uses the bytes of a file that was read as a whole.
+    /// Wraps the contents of a tree file that was read into memory instead of being mapped.
     pub(super) fn loaded(name: String, bytes: Vec<u8>) -> Map {
         Map { bytes: Bytes::Loaded(bytes), name, version_max: u64::MAX }
     }
@@ -62,19 +62,19 @@ impl Map {
         }
     }
 
-    /// The length of the file, in pages.
+    /// The id after the file's last complete page, which is also its number of pages.
     pub(super) fn end(&self) -> PageId {
         PageId(PAGES_MAX.min((self.all().len() / PAGE_BYTES) as u64))
     }
 
-    /// The leaf or branch at `id`, which must be verified.
+    /// The B+tree's leaf or branch in page `id`. The caller must have verified that page.
     #[allow(unsafe_code)]
     pub(super) fn node(&self, id: PageId) -> &Node {
         // SAFETY: `Node` is a transparent wrapper of exactly these bytes.
         unsafe { &*std::ptr::from_ref(self.header(id).0).cast::<Node>() }
     }
 
-    /// The key or value in the overflow pages that start at `id`, which must be verified.
+    /// The key or value in the overflow pages that start at `id`. The caller must have verified those pages.
     pub(super) fn run(&self, id: PageId) -> &[u8] {
         let len = self.header(id).run_bytes();
         &self.pages(id, run_pages(len))[RUN_HEADER_BYTES..RUN_HEADER_BYTES + len]
@@ -122,7 +122,7 @@ impl Map {
         Ok(())
     }
 
-    /// Meta page `place`, if the file is long enough.
+    /// The bytes of the tree's meta page with the page id `place`. `None` if the file ends before it.
     pub(super) fn meta_page(&self, place: PageId) -> Option<&[u8]> {
         (place < self.end()).then(|| self.pages(place, 1))
     }

@@ -10,14 +10,14 @@ use super::file::{META_PAGES, Meta, later_format};
 use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES};
 use super::map::Map;
 
-/// A tree in a file. Call [`Tree::verify`] before any record is read.
+/// An opened B+tree file, the checkpoint format of earlier releases. Call [`Tree::verify`] before any record is read.
 pub struct Tree {
     pub(super) map: Map,
     pub meta: Meta,
 }
 
 impl Tree {
-    /// Turns damage into an error with file and offset.
+    /// Builds the error for a damaged page of this tree, with the file's name and the page's offset.
     pub fn failure(&self, damage: &Damage) -> Failure {
         damaged(&self.map, damage.page.0, damage.to_string())
     }
@@ -27,7 +27,7 @@ impl Tree {
         damaged(&self.map, 0, what)
     }
 
-    /// The size of the pages up to the last one in use.
+    /// The tree file's size in bytes, up to the end of its last page in use.
     pub fn bytes(&self) -> u64 {
         self.meta.end.0 * PAGE_BYTES as u64
     }
@@ -38,7 +38,7 @@ fn damaged(map: &Map, page: u64, what: String) -> Failure {
     Failure::Damaged(Box::new(urd_engine::Damage { file, offset, what }))
 }
 
-/// Opens the file `name`, which nobody may write as long as the tree exists. `None` if it has no checkpoint.
+/// Opens the newest checkpoint in the B+tree file `name`, if it has one. The file must not be written while the `Tree` exists.
 pub async fn open<D: ReadDisk>(
     disk: &D,
     name: &str,

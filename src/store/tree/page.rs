@@ -20,7 +20,7 @@ use super::cell::{
 };
 use super::layout::{PAGE_BYTES, TRAILER_BYTES, seal, u16_at, u64_at};
 
-/// Size of a page in memory.
+/// Size of a page in memory, where it lacks the trailer that it has in a file.
 pub(super) const BODY_BYTES: usize = PAGE_BYTES - TRAILER_BYTES;
 /// Size of a page's header, which the slots follow.
 pub(super) const HEADER_BYTES: usize = 26;
@@ -31,7 +31,7 @@ pub(super) const SLOT_OFFSET_AT: usize = 4;
 /// Bytes of a page that are available for slots and cells.
 pub(super) const USABLE_BYTES: usize = BODY_BYTES - HEADER_BYTES;
 
-/// The longest cell: two always fit, so a page that overflows by one cell always splits into two that do not.
+/// Size limit of a cell. Two cells always fit in a page, so a page that overflows by one can always be split in two.
 pub(super) const CELL_BYTES_MAX: usize = USABLE_BYTES / 2 - SLOT_BYTES;
 /// The longest key that a leaf cell holds inline. Longer keys are in overflow pages.
 pub(super) const LEAF_KEY_BYTES_MAX: usize = 1024;
@@ -52,7 +52,7 @@ const _: () = assert!(
     "the depth bound counts on this fan-out"
 );
 
-/// Offsets within the header.
+/// Byte offsets of the fields in a page's header.
 pub(super) const KIND_AT: usize = 0;
 pub(super) const COMMON_AT: usize = 1;
 pub(super) const CELLS_AT: usize = 2;
@@ -66,7 +66,7 @@ pub(super) const KIND_LEAF: u8 = 1;
 pub(super) const KIND_BRANCH: u8 = 2;
 pub(super) const KIND_RUN: u8 = 3;
 
-/// A leaf or a branch.
+/// One page of the B+tree: a leaf or a branch.
 #[derive(Clone, Copy)]
 #[repr(transparent)]
 pub(super) struct Node {
@@ -101,7 +101,7 @@ impl Node {
         if self.bytes[KIND_AT] == KIND_LEAF { Kind::Leaf } else { Kind::Branch }
     }
 
-    /// Number of cells.
+    /// Number of cells in this page: a leaf's records, or a branch's children.
     #[inline]
     pub(super) fn count(&self) -> usize {
         u16_at(&self.bytes, CELLS_AT)
@@ -135,7 +135,7 @@ impl Node {
         seal(id, &mut out[begin..]);
     }
 
-    /// Offset of the lowest cell or hole.
+    /// Offset in the page at which the cell heap begins: at its lowest cell or hole.
     pub(super) fn heap_start(&self) -> usize {
         u16_at(&self.bytes, HEAP_START_AT)
     }

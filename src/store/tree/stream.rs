@@ -12,19 +12,19 @@ use super::layout::{PAGE_BYTES, u32_at, u64_at};
 use super::map::Shape;
 use super::page::{Kind, Node};
 
-/// Size limit of a chunk, which a receiver verifies and writes at once.
+/// Size limit of one chunk of a snapshot stream. The receiver verifies and writes one chunk at a time.
 pub const CHUNK_BYTES: usize = 512 << 10;
-/// Size of the chunk number before the chunk's part of the stream.
+/// Size of the sequence number with which each chunk of a snapshot stream begins.
 pub(super) const CHUNK_HEAD_BYTES: usize = 8;
 
-/// The first bytes of a stream.
+/// The magic bytes with which the snapshot stream of a B+tree begins.
 pub(super) const MAGIC: [u8; 8] = *b"urd-copy";
 /// The version of the snapshot stream's framing (`FORMAT.md`). Pages have a format number of their own.
 pub(super) const FORMAT: u32 = 1;
-/// The marker that follows the last page of a stream.
+/// The magic bytes that follow the last page of a snapshot stream.
 pub(super) const END_MAGIC: [u8; 8] = *b"urd-done";
 
-/// Offsets within the header.
+/// Byte offsets of the fields in a snapshot stream's header.
 pub(super) const MAGIC_AT: usize = 0;
 pub(super) const FORMAT_AT: usize = 8;
 pub(super) const PAGE_FORMAT_AT: usize = 12;
@@ -39,7 +39,7 @@ pub(super) const TERM_AT: usize = 72;
 pub(super) const CRC_AT: usize = 80;
 pub(super) const HEADER_BYTES: usize = 84;
 
-/// Offsets within the trailer that ends a stream.
+/// Byte offsets of the fields in a snapshot stream's trailer.
 pub(super) const END_MAGIC_AT: usize = 0;
 pub(super) const END_PAGES_AT: usize = 8;
 pub(super) const END_CRC_AT: usize = 16;
@@ -47,18 +47,18 @@ pub(super) const END_BYTES: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// The format that a release must understand to read the records.
+    /// The data format of the snapshot's records, which the receiving release must understand.
     pub format: Format,
     /// The tree's version, which earlier releases raised with each publication. No page may have a higher one.
     pub version: u64,
-    /// The root page's id at the sender.
+    /// The id that the B+tree's root page has at the snapshot's sender.
     pub root: PageId,
     /// Pages from the root to a leaf, both included.
     pub depth: u64,
     pub records: u64,
-    /// About how many pages follow, to report progress.
+    /// Approximate number of pages in the snapshot, for progress reports.
     pub pages: u64,
-    /// The log position that the tree contains.
+    /// Index and term of the last raft entry that was applied to the snapshot's tree.
     pub stamp: Stamp,
 }
 
@@ -79,7 +79,7 @@ impl Reference {
     }
 }
 
-/// The references of a page, in the order in which their pages follow it in a stream.
+/// The children and overflow pages of a B+tree node, in the order in which they follow it in a snapshot stream.
 pub(super) fn references(node: &Node) -> impl DoubleEndedIterator<Item = Reference> + '_ {
     (0..node.count()).flat_map(|index| {
         let key = node.key(index).run().map(Reference::run);
@@ -117,7 +117,7 @@ impl Header {
         bytes
     }
 
-    /// Checks magic, versions, checksum and then the values, so that a newer version is not reported as damage.
+    /// Decodes a snapshot stream's header. Checks the versions before the checksum, so a newer format is not reported as damage.
     pub(super) fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, Mismatch> {
         let magic = &bytes[MAGIC_AT..FORMAT_AT];
         if magic != MAGIC {
@@ -161,7 +161,7 @@ impl Header {
     }
 }
 
-/// The trailer of a stream with `pages` pages, without the final checksum, which also covers these bytes.
+/// Encodes the trailer of a snapshot stream with `pages` pages, except for the final checksum, which also covers these bytes.
 pub(super) fn end(pages: u64) -> [u8; END_CRC_AT] {
     let mut bytes = [0; END_CRC_AT];
     bytes[END_MAGIC_AT..END_PAGES_AT].copy_from_slice(&END_MAGIC);

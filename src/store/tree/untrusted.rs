@@ -56,7 +56,7 @@ pub(super) fn node(page: PageId, body: &[u8; BODY_BYTES]) -> Result<Box<Node>, D
     Ok(node)
 }
 
-/// Checks the record at the start of `bytes`, the rest of its page.
+/// Validates the flags and lengths of a leaf page's record. `bytes` runs from the record to the end of the page.
 fn leaf_cell(page: PageId, bytes: &[u8]) -> Result<(), Damage> {
     ensure!(bytes.len() >= LEAF_HEAD_BYTES, page, "a record", "the end of the page");
     let (flags, value_len) = (bytes[0], u16_at(bytes, VALUE_LEN_AT));
@@ -70,7 +70,7 @@ fn leaf_cell(page: PageId, bytes: &[u8]) -> Result<(), Damage> {
     Ok(())
 }
 
-/// Checks the child at the start of `bytes`, the rest of its page.
+/// Validates the flags and length of a branch page's pointer to a child. `bytes` runs from that cell to the end of the page.
 fn branch_cell(page: PageId, bytes: &[u8]) -> Result<(), Damage> {
     ensure!(bytes.len() >= BRANCH_HEAD_BYTES, page, "a child", "the end of the page");
     ensure!(bytes[0] & !FLAG_KEY_IN_RUN == 0, page, "a child's flags", bytes[0]);

@@ -60,7 +60,7 @@ impl Progress {
         Poll::Ready(self.outcome.take().expect("invariant: it was set above"))
     }
 
-    /// Removes expired nodes. Returns the number of events.
+    /// Removes expired v2 nodes, and pauses when `work` is spent. Returns the number of `expire` events that it has added.
     pub(crate) fn expire(
         &mut self,
         (engine, numbers): (&mut Engine, &mut Numbers),
@@ -259,7 +259,7 @@ impl Change<'_> {
         Ok(self.remove(EventAction::CompareAndDelete, path, &found))
     }
 
-    /// Finds a file, and checks it against the request's previous value and index.
+    /// Finds the v2 key at `path`. Fails if it is a directory, or does not match the request's `prevValue` and `prevIndex`.
     fn find_as_compared(&self, path: &Path, request: &V2Request) -> Result<Record, Error> {
         let found = self.find(path)?;
         if found.dir {
@@ -301,7 +301,7 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Writes a node, and adds its event.
+    /// Stores a v2 node at `path`, and adds the event for this change to v2's event history.
     fn write(
         &mut self,
         action: EventAction,

@@ -36,7 +36,7 @@ impl View {
     }
 }
 
-/// Reports the faults of a view whose records can be read.
+/// Calls `fault` for each inconsistency in the v2 data of `view`. All records must be known to be decodable.
 pub(crate) fn check(view: &View, mut fault: impl FnMut(String)) {
     let stored = view.snapshot().get(V2_NUMBERS_KEY).and_then(Numbers::decode);
     if stored.unwrap_or_default() != *view.v2() {
@@ -47,7 +47,7 @@ pub(crate) fn check(view: &View, mut fault: impl FnMut(String)) {
     events(view, &mut fault);
 }
 
-/// Checks table `v2 node`. Returns the number of nodes with an expiration.
+/// Checks the stored v2 keys and directories for consistency. Returns how many of them have an expiration time.
 fn nodes(view: &View, fault: &mut impl FnMut(String)) -> u64 {
     let snapshot = view.snapshot();
     let mut expiring = 0;

@@ -50,7 +50,7 @@ impl ErrorCode {
         }
     }
 
-    /// The HTTP status.
+    /// The HTTP status code of a v2 response with this error.
     pub const fn status(self) -> u16 {
         match self {
             Self::KeyNotFound => 404,
@@ -70,7 +70,7 @@ pub struct Error {
     pub code: ErrorCode,
     /// The field `cause` in etcd's JSON of the error; usually a node's path.
     pub cause: String,
-    /// The index at which the request failed.
+    /// The v2 store's current index when the request failed: the field `index` in etcd's JSON of the error.
     pub index: u64,
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::error::Error;
 
-/// The result of a request, equal on every member.
+/// The result of applying a v2 request, which is the same on every member.
 pub type Outcome = Result<Event, Error>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
@@ -21,7 +21,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// The name in etcd's JSON.
+    /// The value of the field `action` in a v2 JSON response, such as `compareAndSwap`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Get => "get",
@@ -39,10 +39,10 @@ impl Action {
 /// A v2 file or directory in a response or event. In the stored history, `key` and `nodes` are empty.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Node {
-    /// The path; `/` for the root, which JSON omits.
+    /// The v2 node's full path. The root has `/`, which JSON responses omit.
     #[prost(string, tag = "7")]
     pub key: String,
-    /// The value of a file. A node that an event removed has none.
+    /// The value of a v2 key. `None` for a directory, and for the node that a deletion or an expiry has removed.
     #[prost(bytes = "bytes", optional, tag = "1")]
     pub value: Option<Bytes>,
     #[prost(bool, tag = "2")]
@@ -64,13 +64,13 @@ pub struct Node {
     pub created_index: u64,
 }
 
-/// A change, or the result of a read.
+/// The content of a v2 response or watch event: the action, the node that was read or changed, and its previous state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     pub action: Action,
     pub node: Node,
     pub prev_node: Option<Node>,
-    /// The index after the event, for `X-Etcd-Index`. For watchers, the event's own index.
+    /// The v2 store's index after this event, for the header `X-Etcd-Index`. For watchers, the index at which the event happened.
     pub index: u64,
 }
 

@@ -11,7 +11,7 @@ use super::path::Path;
 use super::record::{Record, is_dir};
 use crate::view::View;
 
-/// The node at a path. The error names the first part of the path that is missing, or a file above it.
+/// Looks up the v2 node at `path`. The error names the first missing part of the path, or an ancestor that is not a directory.
 pub(super) fn find(reader: &Reader, path: &Path, index: u64) -> Result<Record, Error> {
     if path.is_root() {
         return Ok(Record::ROOT);
@@ -48,7 +48,7 @@ pub struct Listing {
     /// The table key at which the listing continues.
     next: Vec<u8>,
     end: Vec<u8>,
-    /// Directories whose contents are incomplete, from the node itself down, each with its key.
+    /// Stack of the nodes whose contents are still being read, the requested node first, each with its table key.
     open: Vec<(Vec<u8>, Node)>,
     /// Size of the keys and values that the listing has read so far.
     bytes: usize,
@@ -56,8 +56,8 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// Begins with the node at `path`. `recursive`: includes the contents of its directories. `now`, in nanoseconds of Unix
-    /// time, is for remaining TTLs. Fails if there is no such node.
+    /// Starts a listing of the v2 node at `path`, with the contents of subdirectories if `recursive`. Remaining TTLs are computed
+    /// from `now`, in nanoseconds of Unix time. Fails if there is no such node.
     pub fn new(view: View, path: &Path, recursive: bool, now: i64) -> Result<Self, Error> {
         let record = find(view.snapshot(), path, view.v2_index())?;
         let key = keys::node(path.as_str());
@@ -77,7 +77,7 @@ impl Listing {
         2 * self.bytes + NODE_BYTES * self.nodes
     }
 
-    /// Reads up to `nodes_max` further nodes, or fewer if their values are long. Returns the result at the end.
+    /// Reads up to `nodes_max` further v2 nodes, or fewer if their values are long. `None` until the listing is complete.
     pub fn step(&mut self, nodes_max: usize) -> Option<Event> {
         let Self { view, recursive, now, next, end, open, bytes, nodes } = self;
         let mut cursor = view.snapshot().cursor_in(next, end.clone());

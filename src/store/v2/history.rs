@@ -41,7 +41,8 @@ struct Body {
     prev_node: Option<Node>,
 }
 
-/// Stores an event, and removes old ones beyond `bound`. `refresh`: watchers are not notified.
+/// Appends an event to the v2 history, and evicts old ones if there are more than `bound`. `refresh` marks a mere refresh of a
+/// TTL, of which watchers are not notified.
 pub(super) fn add(
     engine: &mut Engine,
     numbers: &mut Numbers,
@@ -70,7 +71,7 @@ pub(super) fn add(
 
 fn trim(engine: &mut Engine, numbers: &mut Numbers, bound: u64) {
     let mut dropped = 0;
-    // The newest event is kept, whatever its size.
+    // Evict the oldest events, but never the newest one, even if it alone exceeds the history's size limit.
     while numbers.first < numbers.index {
         let is_over = numbers.index - numbers.first >= bound && dropped < DROPPED_PER_EVENT;
         if !is_over && numbers.bytes <= limits::V2_HISTORY_BYTES_MAX {
@@ -98,7 +99,7 @@ pub struct Interest {
 }
 
 impl Interest {
-    /// Whether an event on `key` matches. `removed_dir`: it removed a directory, with all its contents.
+    /// Whether the watcher gets an event on `key`. `removed_dir` means that the event removed a directory with its contents.
     pub(crate) fn concerns(&self, key: &str, removed_dir: bool) -> bool {
         let path = self.path.as_str();
         if key == path || (removed_dir && self.path.is_within(key)) {
@@ -109,13 +110,13 @@ impl Interest {
     }
 }
 
-/// The result of a search for an event.
+/// The result of searching the v2 history for the first event that matches a watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EventSearch {
     Found(Box<Event>),
     /// No event up to the newest one matches the watcher.
     NotYet,
-    /// None of the events up to the limit matches. Continue at this index.
+    /// The search has examined its maximum number of events without a match. Continue at this v2 index.
     More(u64),
 }
 
@@ -172,7 +173,7 @@ impl View {
     }
 }
 
-/// An event whose body is not decoded yet.
+/// An event in the v2 history, decoded only as far as is needed to match it against watchers.
 #[derive(Clone, Debug)]
 pub struct FoundEvent<'a> {
     index: u64,
@@ -185,7 +186,7 @@ impl FoundEvent<'_> {
         self.index
     }
 
-    /// The node's path.
+    /// The path of the key or directory that the event changed.
     pub fn key(&self) -> &str {
         &self.head.key
     }
@@ -211,7 +212,7 @@ impl FoundEvent<'_> {
     }
 }
 
-/// Decodes the event of a record; `None` if it is invalid.
+/// Decodes a stored record of the v2 history as an event; `None` if the record is invalid.
 pub(super) fn event(index: u64, record: &[u8]) -> Option<Event> {
     let head = Head::decode(record).ok()?;
     let body = Body::decode(record).ok()?;

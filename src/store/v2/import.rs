@@ -17,8 +17,7 @@ use crate::view::View;
 use crate::work::at_once;
 
 impl Store {
-    /// Removes v2's nodes and events, and sets the index. The next event has the index after it. False: `index` is out of
-    /// range.
+    /// Begins an import: removes all v2 nodes and events, so that the next event gets `index + 1`. False if `index` is too large.
     pub fn begin_v2(&mut self, index: u64, counts: Counts) -> bool {
         if index > RECEIVED_NUMBER_MAX {
             return false;
@@ -28,8 +27,8 @@ impl Store {
         true
     }
 
-    /// Adds the event with the next index; `None` for a change that is not visible to clients. `refresh`: watchers are not
-    /// notified.
+    /// Appends an imported event to v2's history, with the next v2 index. `event` is `None` for a change that clients cannot see.
+    /// With `refresh`, watchers are not notified.
     pub fn add_v2_event(&mut self, event: Option<Event>, refresh: bool) {
         let index = self.state.v2.index + 1;
         self.state.v2.index = index;
@@ -92,8 +91,8 @@ impl View {
         first.is_some_and(|(key, _)| keys::path(key).is_some())
     }
 
-    /// Calls `show` for all nodes, hidden ones too: clients' first, then auth's, each directory before its contents. Keys are
-    /// as in [`Store::put_v2_node`].
+    /// Calls `show` for all v2 nodes, hidden ones too: clients' keys first, then users and roles, each directory before its
+    /// contents. Each node's key is its whole path, as in [`Store::put_v2_node`].
     pub fn v2_for_each_node(&self, mut show: impl FnMut(Node)) {
         for (key, value) in self.snapshot().cursor_at(&keys::node("/")) {
             let Some(path) = keys::path(key) else { return };

@@ -3,7 +3,7 @@
 use super::path;
 use crate::keys::{V2_EXPIRING, V2_HISTORY, V2_NODE, number, numbered};
 
-/// The namespace byte in the keys of clients' nodes.
+/// The namespace byte in the table keys of ordinary v2 nodes, as opposed to v2's users and roles.
 const CLIENTS: u8 = b'1';
 /// The namespace byte in the keys of v2's users and roles.
 const AUTH: u8 = b'2';
@@ -34,14 +34,14 @@ pub(super) fn node(path: &str) -> Vec<u8> {
     key
 }
 
-/// The common prefix of the keys in a directory, given its own key.
+/// The common prefix of the table keys of all nodes below a v2 directory, given the directory's table key.
 pub(super) fn content(directory: &[u8]) -> Vec<u8> {
     [directory, &[SEPARATOR]].concat()
 }
 
 /// The exclusive upper bound of the keys of a node and its contents, given the node's key.
 pub(super) fn after(node: &[u8]) -> Vec<u8> {
-    // The bound equals no node's key: its last byte is the escape byte, which a code always follows in a key.
+    // This upper bound is never a node's key: it ends with the escape byte, which in a key is always followed by another byte.
     [node, &[SEPARATOR + 1]].concat()
 }
 

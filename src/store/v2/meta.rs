@@ -19,7 +19,7 @@ use crate::keys::V2_NUMBERS_KEY;
 const COUNTS: usize = 13;
 const NUMBERS_BYTES: usize = (4 + COUNTS) * 8;
 
-/// The index before the first write in a new cluster with one member: etcd makes three writes by then.
+/// The v2 index of a new single-member cluster: etcd makes three internal v2 writes before any client writes.
 const FIRST_INDEX: u64 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,10 +4,10 @@ use std::fmt;
 
 use urd_base::limits;
 
-/// The prefix of auth's paths, before the first slash. Clients' paths begin with the slash, so they cannot name auth's nodes.
+/// The prefix of the paths that store v2's users and roles. Clients cannot name those, since their paths begin with a slash.
 pub(super) const AUTH: &str = "2";
 
-/// A node's path: `/`, or parts that each begin with a slash. Paths of auth have the prefix [`AUTH`].
+/// The normalized absolute path of a v2 key or directory. The paths that store users and roles have the prefix [`AUTH`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Path(String);
 
@@ -16,7 +16,7 @@ impl Path {
         Self("/".to_owned())
     }
 
-    /// Cleans a client's path. `..` at the root stays there.
+    /// Normalizes a client's path as Go's `path.Clean` does, and makes it absolute. `/..` becomes `/`.
     pub fn new(raw: &str) -> Self {
         let mut clean = String::with_capacity(raw.len() + 1);
         for part in raw.split('/') {
@@ -37,7 +37,7 @@ impl Path {
         Self(format!("{AUTH}{}", Self::new(raw)))
     }
 
-    /// Reads a client's path, or an auth node's as returned by [`Path::as_str`].
+    /// Parses the output of [`Path::as_str`], and keeps the prefix that marks the paths of v2's users and roles.
     pub(super) fn of_text(text: &str) -> Self {
         text.strip_prefix(AUTH).map_or_else(|| Self::new(text), Self::auth)
     }
@@ -50,12 +50,12 @@ impl Path {
         self.0 == "/" || self.0.strip_prefix(AUTH) == Some("/")
     }
 
-    /// The last part; empty for the root.
+    /// The path's last component, such as `b` for `/a/b`. Empty for the root.
     pub fn name(&self) -> &str {
         self.0.rsplit('/').next().unwrap_or_default()
     }
 
-    /// Whether the path exceeds the limits of length or depth.
+    /// Whether the path has more bytes or more components than a v2 key may have.
     pub fn is_too_long(&self) -> bool {
         self.0.len() > limits::V2_PATH_BYTES_MAX || self.parts().count() > limits::V2_PATH_PARTS_MAX
     }
@@ -69,7 +69,7 @@ impl Path {
         self.0.match_indices('/').skip(1).filter_map(|(end, _)| self.0.get(..end))
     }
 
-    /// Whether this path is `above`, or in that directory at any depth.
+    /// Whether this path equals the path `above`, or is a descendant of it.
     pub(crate) fn is_within(&self, above: &str) -> bool {
         Self::is_text_within(&self.0, above)
     }
@@ -83,7 +83,7 @@ impl Path {
         below.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 
-    /// Wraps a path that is clean already.
+    /// Wraps a path that is already normalized: it has no empty, `.` or `..` components.
     pub(super) fn of_clean(path: String) -> Self {
         debug_assert!({
             let plain = path.strip_prefix(AUTH).unwrap_or(&path);

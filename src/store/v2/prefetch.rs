@@ -90,13 +90,13 @@ impl Prefetch<'_> {
         }
     }
 
-    /// Looks up the keys of the next event, and of the oldest one, which will be removed.
+    /// Prefetches both ends of the v2 event history: a write appends an event, and may remove the oldest one.
     fn history(&mut self) {
         self.look_up(&keys::history(self.view.v2().first));
         self.look_up(&keys::history(self.view.v2_index() + 1));
     }
 
-    /// Reads the record at `key`, or the pages where it would be.
+    /// Prefetches the pages of the table record at `key` by looking it up, whether it exists or not.
     fn look_up(&mut self, key: &[u8]) {
         self.spent += LOOKUP_COST_BYTES;
         black_box(self.view.snapshot().get(key));

@@ -30,7 +30,7 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// Stands in for the root directory, which is not stored.
+    /// The record of v2's root directory `/`, which is not stored.
     pub(super) const ROOT: Self =
         Self { dir: true, modified: 0, created: 0, expiration: None, value: Bytes::new() };
 
@@ -52,7 +52,7 @@ impl Record {
         Some(Self { dir, modified, created, expiration, value: Bytes::copy_from_slice(bytes) })
     }
 
-    /// Reads a record from the tables, which have only valid ones.
+    /// Decodes a v2 node's record from this member's own store. Panics if it is invalid.
     pub(super) fn known(bytes: &[u8]) -> Self {
         Self::read(bytes).expect("invariant: a node's record was written here")
     }

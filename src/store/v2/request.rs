@@ -2,7 +2,7 @@
 
 use super::path::Path;
 
-/// The kind of change. The api chooses it from HTTP's parameters.
+/// The kind of a v2 write. The API layer derives it from the HTTP request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum Action {
@@ -36,7 +36,7 @@ pub struct V2Request {
     /// Deletes a directory with its contents.
     #[prost(bool, tag = "5")]
     pub recursive: bool,
-    /// Keeps the value and sets the expiration; watchers are not notified.
+    /// Whether only the node's expiration is set: its value stays, and watchers are not notified.
     #[prost(bool, tag = "6")]
     pub refresh: bool,
     /// The value that a compare-and-swap or compare-and-delete expects. Empty: any.
@@ -48,10 +48,10 @@ pub struct V2Request {
     /// When the node expires, in nanoseconds of Unix time: `now` plus the TTL. `None`: never.
     #[prost(sint64, optional, tag = "9")]
     pub expiration: Option<i64>,
-    /// The proposer's time in nanoseconds of Unix time, for remaining TTLs.
+    /// When the request was proposed, in nanoseconds of the proposer's Unix time. Remaining TTLs are computed from it.
     #[prost(sint64, tag = "10")]
     pub now: i64,
-    /// How many events to keep: the proposer's `--v2-history`, because members may have different ones.
+    /// How many v2 events the store keeps: the proposer's `--v2-history`. It is in the entry because members' flags may differ.
     #[prost(uint64, tag = "11")]
     pub history: u64,
     /// The node belongs to v2's users and roles, which clients' paths cannot name.
@@ -80,16 +80,16 @@ impl V2Request {
     }
 }
 
-/// Removes expired nodes. Only a leader proposes it.
+/// A request to remove expired v2 nodes. Only a leader proposes it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Expiry {
-    /// The leader's time in nanoseconds of Unix time. Nodes with a later expiration stay.
+    /// When the leader proposed this expiry, in nanoseconds of Unix time. Nodes with a later expiration stay.
     #[prost(sint64, tag = "1")]
     pub cutoff: i64,
-    /// The most nodes to remove, including those in directories. One directory may exceed it.
+    /// The most expired v2 nodes to remove, counting directories' contents. The last directory removed may exceed the limit.
     #[prost(uint64, tag = "2")]
     pub nodes_max: u64,
-    /// How many events to keep: the proposer's `--v2-history`.
+    /// How many v2 events the store keeps for watchers: the proposer's `--v2-history`.
     #[prost(uint64, tag = "3")]
     pub history: u64,
 }

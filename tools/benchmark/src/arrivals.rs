@@ -13,23 +13,23 @@ use std::time::{Duration, Instant};
 pub(crate) struct Arrival {
     /// The request's number in the run, from 0.
     pub(crate) number: u64,
-    /// When the request was due, in nanoseconds from the start.
+    /// When the request was due to be sent, in nanoseconds since the benchmark run began.
     pub(crate) due_ns: u64,
     /// How often the request was sent again, because no server had processed it or because its token had expired.
     pub(crate) retries: u8,
 }
 
-/// The result of [`Arrivals::claim`].
+/// A client's result of asking the schedule for a request to send: the request, a time to wait for, or the end of the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Claim {
     Taken(Arrival),
-    /// The next request is due at this time, in nanoseconds from the start.
+    /// No request is due yet. The next is due this many nanoseconds after the benchmark run began.
     NotBefore(u64),
-    /// There are no further requests.
+    /// The benchmark run has reached its total of requests or its duration.
     Exhausted,
 }
 
-/// The schedule of a run.
+/// The schedule that decides when each request of a benchmark run is due. All threads share it.
 #[derive(Debug)]
 pub(crate) struct Arrivals {
     start: OnceLock<Instant>,
@@ -58,12 +58,12 @@ impl Arrivals {
         self.start() + Duration::from_nanos(request.due_ns)
     }
 
-    /// Converts a time to nanoseconds from the start.
+    /// Converts `at` to nanoseconds since the benchmark run began.
     pub(crate) fn ns_of(&self, at: Instant) -> u64 {
         nanoseconds(at.saturating_duration_since(self.start()))
     }
 
-    /// Nanoseconds since the start.
+    /// Nanoseconds since the benchmark run began.
     pub(crate) fn now_ns(&self) -> u64 {
         nanoseconds(self.start().elapsed())
     }
@@ -90,7 +90,7 @@ impl Arrivals {
         taken.max(elapsed).min(1.0)
     }
 
-    /// Takes the next request, if it is due at `now_ns`.
+    /// Assigns the run's next request to the calling client, if that request is due by `now_ns`.
     pub(crate) fn claim(&self, now_ns: u64) -> Claim {
         if !self.is_open_loop() {
             if self.is_past(now_ns) {

@@ -92,7 +92,7 @@ impl WorkloadArgs {
         }
     }
 
-    /// Whether the workload consists of independent unary calls of one kind, and so needs no scenario.
+    /// Whether the workload only repeats one independent unary call, a put or a plain range, and so needs no `Scenario`.
     pub(crate) fn is_alike(&self) -> bool {
         match self {
             WorkloadArgs::Put(_) => true,

@@ -75,7 +75,7 @@ pub(crate) struct Served {
 }
 
 impl Served {
-    /// Records a successful response at `now_ns` from the start.
+    /// Records a successful response that arrived `now_ns` nanoseconds after the start of the benchmark run.
     pub(crate) fn record(&self, now_ns: u64) {
         let last_ns = self.last_ns.fetch_max(now_ns, Ordering::Relaxed);
         self.longest_without_ns.fetch_max(now_ns.saturating_sub(last_ns), Ordering::Relaxed);
@@ -108,7 +108,7 @@ pub(crate) struct FailoverPlan {
 /// Chooses the member to which a thread's lost connections reconnect.
 pub(crate) struct Failover {
     pub(crate) plan: FailoverPlan,
-    /// The result of the last search for the leader (an index in `places`), with the time at which the search began.
+    /// When the last search for the leader began, and its result: the leader's index in the list of endpoints.
     leader: RefCell<Option<(Instant, Result<usize, String>)>>,
     /// A task is looking for the leader.
     asking: Cell<bool>,
@@ -145,7 +145,7 @@ impl Failover {
         place.map_or(0, |place| (place + 1) % places.len())
     }
 
-    /// The index of the current leader. One task requests it for all connections of the thread.
+    /// Finds the leader's index in the list of endpoints. One task queries the members for all connections of the thread.
     async fn leader(&self) -> Result<usize, String> {
         let wanted = Instant::now();
         loop {

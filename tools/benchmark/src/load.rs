@@ -52,7 +52,7 @@ pub(crate) struct Load {
     idle: RefCell<VecDeque<usize>>,
     /// Waker of the task that hands due requests to idle clients. It is woken when a client becomes idle.
     pacer: RefCell<Option<Waker>>,
-    /// The schedule has no further requests, so each connection ends once its calls have finished.
+    /// Whether the run has no further requests to start, so that each connection ends once its calls have finished.
     over: Cell<bool>,
 }
 
@@ -66,7 +66,7 @@ struct Line {
     dead: Cell<bool>,
     /// The server of the current connection, or of the last attempt to connect.
     dial: RefCell<Dial>,
-    /// The server returned an error that another member would not give: start no calls on this connection.
+    /// Whether a failed call is to be retried at another member, so that no more calls start on this connection.
     leaving: Cell<bool>,
     /// The server refuses the token: start no calls before there is a new one.
     expired: Cell<bool>,

@@ -8,7 +8,7 @@ use urd_tools::report::{self, Latency, Second, histogram_pairs, latency_histogra
 
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// Latencies, throughput over time, and errors by text.
+/// One benchmark thread's results: latencies, throughput over time, and error counts.
 pub(crate) struct Record {
     pub(crate) histogram: Histogram<u64>,
     seconds: Vec<SecondSums>,
@@ -18,7 +18,7 @@ pub(crate) struct Record {
     pub(crate) message_bytes: u64,
     pub(crate) bytes_sent: u64,
     pub(crate) bytes_received: u64,
-    /// The end of the last request, in nanoseconds from the start.
+    /// When the last request ended, in nanoseconds since the start of the run.
     pub(crate) end_ns: u64,
     kinds: BTreeMap<&'static str, Kind>,
     pub(crate) counters: BTreeMap<&'static str, u64>,
@@ -106,7 +106,7 @@ impl Record {
         &mut self.seconds[nth]
     }
 
-    /// Adds the record of another thread.
+    /// Adds the latencies, errors and counters that another thread has measured.
     pub(crate) fn merge(&mut self, other: Record) {
         self.histogram
             .add(&other.histogram)

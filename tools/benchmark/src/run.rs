@@ -109,7 +109,7 @@ pub(crate) fn run(
     Ok(Finished { report, latencies, begin: arrivals.start() })
 }
 
-/// Runs each job on its own thread, and merges their records.
+/// Runs each load-generating job on a separate thread. Returns their merged measurements and the start of the run.
 fn on_threads(
     jobs: Vec<impl FnOnce() -> Result<Option<Record>, String> + Send + 'static>,
     gate: &Gate,
@@ -201,7 +201,7 @@ fn site_thread(
     })
 }
 
-/// Runs one thread's part of a `Task::Alike`. `None` if another thread could not connect.
+/// Sends one thread's share of a put or range workload, and returns its measurements. `None` if another thread could not connect.
 fn load_thread(
     plan: ThreadPlan,
     workload: Workload,

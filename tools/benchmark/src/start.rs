@@ -18,7 +18,7 @@ const CONNECTING_MAX: usize = 64;
 /// A barrier at which the load threads wait, so that all start at the same time.
 pub(crate) struct Gate {
     barrier: Barrier,
-    /// A thread could not connect, so none starts.
+    /// Whether a load thread could not connect. If so, no thread starts the run.
     failed: AtomicBool,
     pub(crate) begin: OnceLock<Begin>,
 }
@@ -45,7 +45,7 @@ impl Gate {
         self.barrier.wait();
     }
 
-    /// Waits for the other threads. Returns false if one failed.
+    /// Blocks until all load threads are at the start barrier, and starts the run. False if a thread has failed.
     pub(crate) fn pass(&self, arrivals: &Arrivals) -> bool {
         self.barrier.wait();
         if self.failed.load(Ordering::SeqCst) {
@@ -65,7 +65,7 @@ pub(crate) fn executor() -> Result<Executor, String> {
     Executor::new().map_err(|error| error.to_string())
 }
 
-/// Makes all connections, many at the same time.
+/// Opens a connection to a server for each of `plans`, up to `CONNECTING_MAX` at a time.
 pub(crate) async fn connect_all<T: 'static, F>(
     plans: &[LinePlan],
     connect: impl Fn(Dial) -> F,

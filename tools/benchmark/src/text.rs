@@ -10,7 +10,7 @@ const BAR_WIDTH: u64 = 40;
 const SECOND_NS: f64 = 1e9;
 const MILLISECOND_NS: f64 = 1e6;
 
-/// A report and how to print it.
+/// Formats a benchmark's report as text, in the layout of etcd's benchmark tool.
 pub(crate) struct Text<'a> {
     pub(crate) report: &'a Report,
     /// `--precise`: print full floating point precision.

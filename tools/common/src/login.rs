@@ -26,7 +26,7 @@ pub enum Credentials {
 }
 
 impl Secret {
-    /// The text, to send to a server.
+    /// The password or token in plain text, to send to a server.
     pub fn reveal(&self) -> &str {
         &self.0
     }

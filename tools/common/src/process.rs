@@ -112,7 +112,7 @@ fn kill_all_when_interrupted() {
 /// Fields of `/proc/PID/stat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stat {
-    /// `Z` or `X`: ended; `T` or `t`: stopped.
+    /// The process state in `/proc/PID/stat`: `Z` or `X` if it has ended, `T` or `t` if it is stopped.
     pub state: char,
     pub parent: i32,
     pub group: i32,

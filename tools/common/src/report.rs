@@ -63,12 +63,12 @@ pub struct Report {
     pub counters: BTreeMap<String, u64>,
 }
 
-/// Errors that a run tolerated.
+/// The errors that a benchmark run with `--survive-failover` tolerated, and its longest outage.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Failover {
-    /// Errors after which the request, or the connection, was tried at another member.
+    /// Number of errors after which a request or a connection was retried at another member.
     pub errors: u64,
-    /// The number of tolerated errors by text.
+    /// How often each error message occurred among the errors that led to a retry at another member.
     pub error_counts: BTreeMap<String, u64>,
     /// The longest time without a successful response, in nanoseconds.
     pub longest_without_answer_ns: u64,

@@ -25,13 +25,13 @@ pub struct TlsFlags {
     pub key_file: Option<PathBuf>,
     /// `--insecure-skip-tls-verify`: accept any certificate.
     pub skip_verification: bool,
-    /// The domain that certificates must name instead of the host, if DNS gave the servers.
+    /// The domain that server certificates must name instead of the host, if the endpoints came from SRV discovery.
     pub domain: Option<String>,
     /// `--insecure-transport=false`: use TLS for endpoints without a scheme too.
     pub secure_by_default: bool,
 }
 
-/// How clients use TLS.
+/// The loaded TLS configuration with which a command-line tool connects to its endpoints.
 #[derive(Clone, Debug)]
 pub struct ClientTls {
     /// The configuration from the TLS flags. `None` if no flag is set.

@@ -31,10 +31,10 @@ pub(crate) struct Member {
     pub(crate) name: String,
     pub(crate) client_port: u16,
     pub(crate) peer_port: u16,
-    /// Whether clients and peers connect with TLS. Missing in files of older versions.
+    /// Whether clients and peers connect with TLS. A `cluster.json` from an older release lacks this field.
     #[serde(default)]
     pub(crate) tls: bool,
-    /// The member's last process.
+    /// The process that was last started for this member. It may have exited since.
     pub(crate) process: Option<Process>,
 }
 
@@ -114,7 +114,7 @@ impl Cluster {
         write().map_err(Failure::at(&path))
     }
 
-    /// The index of a member. An error lists the members.
+    /// The index of the member `name` in `settings.members`. For an unknown name, the error lists the valid ones.
     pub(crate) fn find(&self, name: &str) -> Result<usize, Failure> {
         let members = &self.settings.members;
         members.iter().position(|member| member.name == name).ok_or_else(|| {

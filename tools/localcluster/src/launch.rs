@@ -15,7 +15,7 @@ use urd_tools::{members, server};
 const LOG_LINES_SHOWN: usize = 15;
 /// How long ports may stay in use after the end of a member.
 const PORTS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause between status requests.
+/// The polling interval while waiting for a member's ports to become free, or for started members to become ready.
 const ASK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Cluster {

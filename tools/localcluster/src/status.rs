@@ -27,7 +27,7 @@ enum Format {
     Json,
 }
 
-/// The output for a member. Fields from its status are missing if it does not respond.
+/// One member's row in the output of `localcluster status`. Fields that the member reports are `None` if it does not respond.
 #[derive(Debug, Serialize)]
 struct Row {
     name: String,

@@ -42,7 +42,7 @@ pub(crate) fn one(words: &[String], refusal: impl FnOnce() -> Failure) -> Result
     if let [word] = words { Ok(word) } else { Err(refusal()) }
 }
 
-/// Parses a command line whose flags may have Go's forms.
+/// Parses a command line as Go programs do: accepts `--flag=false`, repeated flags, and values that begin with a dash.
 pub(crate) fn parse<C: Parser>(words: Vec<OsString>) -> Result<C, clap::Error> {
     C::from_arg_matches(&accept_go_flags(C::command()).try_get_matches_from(words)?)
 }

@@ -65,7 +65,7 @@ pub(crate) struct RestoreArgs {
     target: Target,
 }
 
-/// A range of history without a gap.
+/// One line of `urdutl archive list`: a range of revisions and times that can be restored without a gap.
 #[derive(Serialize)]
 struct Listed {
     first_revision: i64,

@@ -16,9 +16,9 @@ use urd_wal::ReadError;
 pub(crate) enum Failure {
     /// The data is damaged. Each string is one line that describes damage.
     Damaged(Vec<String>),
-    /// The data could not be read.
+    /// The command cannot do its work for a reason other than damage, such as an I/O error or a missing file.
     Unusable(String),
-    /// A server has the data locked.
+    /// Another process, such as a running server, holds the lock on the data directory or the database.
     InUse(String),
     /// Flags or arguments do not fit together.
     Arguments(String),

@@ -92,7 +92,7 @@ fn target(args: &Args, own: u64, report: &Report) -> Result<Target, Failure> {
     let urls = urls.clone().unwrap_or_else(|| own.peer_urls.join(","));
     let cluster = initial_cluster.clone().unwrap_or_else(|| cluster_of_one(&name, &urls));
     Ok(Target {
-        // Collecting the components drops a slash at the end.
+        // Rebuild the path from its components, to drop a trailing slash.
         data_dir: Some(args.data_dir.components().collect()),
         wal_dir: args.wal_dir.clone(),
         name,

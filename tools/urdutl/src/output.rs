@@ -27,9 +27,9 @@ impl Format {
 
 /// A result as etcdutl prints it.
 pub(crate) struct Row {
-    /// The heading and the cell of each column, for `simple` and `table`.
+    /// The heading and the cell of each column, for `--write-out=simple` and `--write-out=table`.
     pub(crate) columns: Vec<(&'static str, String)>,
-    /// The name and the value of each line, for `fields`.
+    /// The name and the value of each line that `--write-out=fields` prints.
     pub(crate) fields: Vec<(&'static str, String)>,
     pub(crate) json: String,
 }
@@ -73,7 +73,7 @@ pub(crate) fn print(document: &Value, format: Format, out: &mut impl Write) -> i
     }
 }
 
-/// Prints nested fields with dots between their names.
+/// Prints a JSON value as `name: value` lines. The names of nested fields are joined with dots, as in `a.b`.
 fn print_fields(name: &str, value: &Value, out: &mut impl Write) -> io::Result<()> {
     match value {
         Value::Object(fields) => {

@@ -33,7 +33,7 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
         "identity": identity,
         "cluster_version": cluster_version(&view, &log)?.0,
         "checkpoint": (sizes.records > 0).then(|| checkpoint(&view, &sizes)),
-        // The store's numbers at the checkpoint, without the later entries of the log.
+        // Revisions and key count as of the newest checkpoint, without the later entries of the log.
         "store": {
             "revision": view.revision().0,
             // The revision of the last compaction; -1 before the first.
@@ -70,7 +70,7 @@ fn identity(stored: &StoredIdentity) -> Value {
 
 fn checkpoint(view: &View, sizes: &Statistics) -> Value {
     json!({
-        // The checkpoint's sequence number. 0 in a directory of an earlier release, whose sizes are those after a conversion.
+        // The checkpoint's sequence number. 0 for an earlier release's format, whose sizes are reported as if it were converted.
         "number": sizes.checkpoint,
         "applied_index": view.applied().0,
         "applied_term": view.term().0,
@@ -80,7 +80,7 @@ fn checkpoint(view: &View, sizes: &Statistics) -> Value {
         "bytes_in_use": sizes.bytes_in_use,
         "pages": sizes.bytes.div_ceil(4096),
         "pages_free": (sizes.bytes - sizes.bytes_in_use) / 4096,
-        // `publication`, `root` and `depth` described the tree of earlier releases. They stay, as scripts may read them.
+        // `publication`, `root` and `depth` described the B+tree of earlier releases. They stay, as scripts may read them.
         "publication": 0,
         "root": 0,
         "depth": 0,

@@ -55,7 +55,7 @@ pub struct MemoryFile {
 enum Durability {
     /// A write is durable when it returns.
     EachWrite,
-    /// A write is durable after a sync.
+    /// A write is durable only after its file is synced.
     Synced,
 }
 
@@ -125,7 +125,7 @@ enum Progress {
 #[derive(Clone)]
 struct Change {
     inode: Inode,
-    /// The name that the file loses, when it is removed or renamed.
+    /// The old name of a removed or renamed file. `None` if the file was created.
     from: Option<String>,
     /// The name that the file gets, when it is created or renamed.
     to: Option<String>,
@@ -147,7 +147,7 @@ struct State {
     changes: Vec<Change>,
     inode_next: u64,
     piece_next: u64,
-    /// How many operations that change something have begun.
+    /// Number of writes, syncs and directory changes that have begun. Faults and power cuts are scheduled by this count.
     operations: u64,
     crash_at: Option<u64>,
     faults: BTreeMap<u64, Fault>,
@@ -186,7 +186,7 @@ impl MemoryDisk {
         self.state.borrow().crashed()
     }
 
-    /// Injects a fault into operation `number`.
+    /// Injects `fault` into the disk's operation `number`. Writes, syncs and directory changes are counted from 0.
     pub fn fail_at(&self, number: u64, fault: Fault) {
         self.state.borrow_mut().faults.insert(number, fault);
     }
@@ -266,7 +266,7 @@ impl MemoryDisk {
         })
     }
 
-    /// A copy of the directory as a reader sees it now.
+    /// A new simulated disk with the current contents of all files, including writes that are not durable on this one.
     pub fn copy(&self) -> MemoryDisk {
         let disk = MemoryDisk::new(self.block_bytes());
         for file in self.names() {
@@ -310,7 +310,7 @@ impl MemoryDisk {
         self.put(name, bytes);
     }
 
-    /// Changes the directory. The change may survive a power cut at this very operation.
+    /// Runs `change` on the directory as one disk operation. It may take effect even if the power is cut during that operation.
     async fn change<T>(&self, change: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
         self.state.borrow_mut().begin_or_fail()?;
         let result = change(&mut self.state.borrow_mut());
@@ -319,12 +319,12 @@ impl MemoryDisk {
     }
 }
 
-/// Waits for ever once the power is cut.
+/// Completes at once, unless the simulated disk has lost power: then it never completes.
 async fn alive(state: &Rc<RefCell<State>>) {
     poll_fn(|_| if state.borrow().crashed() { Poll::Pending } else { Poll::Ready(()) }).await;
 }
 
-/// Waits for `polls` polls, and for ever once the power is cut.
+/// Simulates I/O latency by returning `Pending` `polls` times. Never completes once the simulated disk has lost power.
 async fn wait(state: &Rc<RefCell<State>>, mut polls: u64) {
     poll_fn(|context| {
         if state.borrow().crashed() {
@@ -377,12 +377,12 @@ impl State {
         fault
     }
 
-    /// Begins an operation that every kind of fault makes fail.
+    /// Counts a new disk operation, and returns an I/O error if a fault of any kind was injected into it.
     fn begin_or_fail(&mut self) -> io::Result<()> {
         self.begin().map_or(Ok(()), |_| Err(io::Error::other("injected fault")))
     }
 
-    /// At random, lets writes of a killed process reach the disk.
+    /// For each file, randomly decides whether to complete a write that a killed process has left in flight.
     fn land_orphan(&mut self) {
         for content in self.files.values_mut() {
             let orphaned = |piece: &Piece| piece.progress == Progress::Orphaned;
@@ -436,7 +436,7 @@ impl Content {
         *image = longer;
     }
 
-    /// Makes the `nth` write that is not durable visible to readers.
+    /// Completes the file's `nth` unsynced write: readers see its data from now on, but a power cut may still lose it.
     fn land(&mut self, nth: usize) {
         if let Some(piece) = self.pieces.get_mut(nth) {
             piece.progress = Progress::Done;

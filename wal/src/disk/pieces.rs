@@ -9,10 +9,10 @@ use std::os::unix::fs::FileExt;
 use std::sync::mpsc;
 use std::thread;
 
-/// An I/O error, with the offset of the piece that failed, or of the last piece before a failed flush.
+/// An I/O error with a file offset: that of the failed write, or of the last write before a failed `fdatasync`.
 type Failed = (u64, io::Error);
 
-/// Writes each piece at its offset, and flushes after each `at_once` bytes. The rest is not flushed.
+/// Writes each `(offset, bytes)` to `file`, with an `fdatasync` after every `at_once` bytes. A shorter remainder is not synced.
 pub(super) fn write(
     file: &File,
     pieces: impl Iterator<Item = (u64, Vec<u8>)>,
@@ -20,7 +20,7 @@ pub(super) fn write(
 ) -> Result<(), Failed> {
     let flush = |offset| file.sync_data().map_err(|error| (offset, error));
     thread::scope(|scope| {
-        // A rendezvous channel: sending a portion blocks until the previous one is flushed.
+        // The channel has no buffer, so a request to the flush thread blocks until its previous `fdatasync` has ended.
         let (portions, received) = mpsc::sync_channel(0);
         let flusher = thread::Builder::new().name("urd-flush".to_owned());
         let flusher = flusher.spawn_scoped(scope, move || received.into_iter().try_for_each(flush));

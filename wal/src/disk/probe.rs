@@ -78,7 +78,7 @@ pub(super) fn examine(directory: &Path) -> io::Result<Capabilities> {
 /// The alignments that `O_DIRECT` requires, in bytes.
 #[derive(Clone, Copy, Debug)]
 struct Alignment {
-    /// The alignment of offsets and lengths.
+    /// The alignment in bytes that `O_DIRECT` requires of file offsets and I/O lengths.
     offset: u32,
     memory: u32,
 }

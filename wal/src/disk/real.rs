@@ -28,10 +28,10 @@ use super::{Disk, File, gradual, make_directory, pieces, plain, read_only, uring
 
 /// Runs blocking calls away from the executor.
 pub trait Threads: 'static {
-    /// Whether the executor is glommio's, so that writes can go through its ring.
+    /// Whether the executor is glommio's, so that writes can go through its io_uring.
     fn has_ring(&self) -> bool;
 
-    /// Runs `work` without waiting for earlier work.
+    /// Runs the blocking function `work` off the executor's thread, without waiting for functions that were passed earlier.
     fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

@@ -54,7 +54,7 @@ impl<D: Disk> Log<D> {
         same("checksum of the last frame", &crc, &self.chain)?;
         same("hard state", &scan.hard_state, &self.hard_state)?;
         if self.restart_pending {
-            // Do not compare the entries: until a `restart` is written, the files still have those that it has dropped.
+            // Skip comparing the entries: `Log::restart` has dropped them in memory, but that is not written to disk yet.
             return Ok(());
         }
         let mut index = scan.index.clone();

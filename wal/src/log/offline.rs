@@ -16,13 +16,13 @@ pub struct Offline<D> {
 }
 
 impl<D: ReadDisk> Offline<D> {
-    /// Reads and checks all files, and changes none.
+    /// Opens a closed write-ahead log for reading: checks all its files, and changes none.
     pub async fn open(disk: D) -> Result<Offline<D>, OpenError> {
         let (scan, warnings) = recover::examine(&disk).await?;
         Ok(Offline { disk, scan, warnings })
     }
 
-    /// Fails if the log ends before `known_end`, as [`Log::open_reaching`](crate::Log::open_reaching) does.
+    /// Detects a truncated log: fails if it ends before `known_end`, as [`Log::open_reaching`](crate::Log::open_reaching) does.
     pub fn check_end(&self, known_end: Position) -> Result<(), LostEnd> {
         recover::check_end(&self.disk, &self.scan, known_end)
     }

@@ -34,12 +34,12 @@ impl<D: Disk> Log<D> {
 }
 
 impl<D: ReadDisk> Entries<'_, D> {
-    /// The first entry; one more than [`last`](Entries::last) when there are none.
+    /// The index of the log's first entry; one more than [`last`](Entries::last) if the log is empty.
     pub fn first(&self) -> u64 {
         self.index.first()
     }
 
-    /// The last entry, durable or not.
+    /// The index of the log's last entry, durable or not.
     pub fn last(&self) -> u64 {
         self.index.last()
     }
@@ -59,7 +59,7 @@ impl<D: ReadDisk> Entries<'_, D> {
         while index < hi && (entries.is_empty() || bytes < bytes_max) {
             let run = match self.run(index, hi, bytes_max - bytes) {
                 Ok(run) => run,
-                // Return what has been read. The next call reports why there is no more.
+                // Return the entries read so far. The caller gets the error when it continues after them.
                 Err(_) if !entries.is_empty() => break,
                 Err(error) => return Err(error),
             };
@@ -100,7 +100,7 @@ impl<D: ReadDisk> Entries<'_, D> {
         Ok(run)
     }
 
-    /// Reads the entries that [`run`](Entries::run) found, through one mapping.
+    /// Reads consecutive entries of one segment, at the locations from [`run`](Entries::run), through one memory mapping.
     fn read_run(
         &self,
         lo: u64,

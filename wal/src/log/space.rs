@@ -13,13 +13,13 @@ use crate::error::WriteError;
 /// The state of writes that wait for disk space, shared between the log and the futures of its writes.
 #[derive(Default)]
 pub(super) struct Space {
-    /// Whether writes wait for space. Otherwise they fail.
+    /// Whether log writes that find the disk full wait for free space instead of failing.
     pub(super) is_awaited: Cell<bool>,
     /// Writes that have found the disk full and are not complete.
     writes: Cell<usize>,
     /// The last error of the writes that wait for space.
     error: RefCell<String>,
-    /// Counts the calls of [`Space::wake_writes`].
+    /// Counts the calls of [`Space::wake_writes`]. A write that waits for disk space tries again when this changes.
     attempt: Cell<u64>,
     wakers: RefCell<Vec<Waker>>,
 }
@@ -39,7 +39,7 @@ impl Space {
         self.wakers.take().into_iter().for_each(Waker::wake);
     }
 
-    /// Calls `write` whenever the owner of the log asks for it, as long as the last `error` means a full disk.
+    /// Retries a failed log write at each `Log::repeat_writes`, for as long as its error is a full disk.
     pub(super) async fn repeat(
         &self,
         mut error: WriteError,

@@ -107,7 +107,8 @@ async fn enable<N: Log>(node: &Rc<N>, method: &Method) -> Outcome {
                 return Err(conflict("No root user available, please create one"));
             }
             if find_role(node, GUEST).await?.is_none() {
-                // If the v2 API has needed v3's root so far, guests get no permissions: etcd's default role would open all keys.
+                // If only v3's root role could use the v2 API so far, give guests no permissions: etcd's default guest role would
+                // open all keys to them.
                 let guest = match guard::is_guarded(&node.state().limits, &view) {
                     true => Role::guest_without_permissions(),
                     false => Role::guest(),

@@ -43,7 +43,7 @@ pub(super) struct Role {
     pub revoke: Option<Access>,
 }
 
-/// The body is not JSON, or a field has the wrong type.
+/// Error from parsing a user or a role: the text is not JSON, or a field has the wrong type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Malformed;
 
@@ -85,7 +85,7 @@ impl User {
         self.roles.iter().flatten().any(|name| name == role)
     }
 
-    /// The user after the grants and revocations of `asked`, with the old password.
+    /// A copy of this user with the roles granted and revoked that the request `asked` lists. The password stays the same.
     pub(super) fn changed(&self, asked: &Self) -> Result<Self, Refusal> {
         let name = &self.name;
         let mut roles = set(&self.roles);

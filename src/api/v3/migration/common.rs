@@ -15,7 +15,7 @@ pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Extra time after [`ASK_TIMEOUT`], so that the etcd client can still report why each endpoint has failed.
 const REASONS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Why a migration keeps this member from serving any read.
+/// The error text for reads while a migration's copy of etcd is incomplete or aborted. `None` in any other state.
 pub(in crate::api) fn why_incomplete<N: State>(node: &N) -> Option<&'static str> {
     match node.state().migration.progress().phase? {
         Phase::Copying => Some("the copy of etcd is not complete yet: see `urdctl migrate status`"),
@@ -26,7 +26,7 @@ pub(in crate::api) fn why_incomplete<N: State>(node: &N) -> Option<&'static str>
     }
 }
 
-/// Limits the time of requests to etcd to little more than [`ASK_TIMEOUT`].
+/// Awaits `requests` to the migration's source etcd. Fails with `Unavailable` shortly after [`ASK_TIMEOUT`].
 pub(super) async fn within<N: Tasks, T>(
     node: &N,
     requests: impl Future<Output = Result<T, Status>>,

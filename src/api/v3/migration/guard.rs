@@ -11,7 +11,7 @@ use super::switch::{SWITCH_TIMEOUT, go_back};
 use crate::api::node::Log;
 use crate::rpc::status::Status;
 
-/// Interval at which the leader reads the alarms of etcd.
+/// Interval at which the leader checks the alarms with which a migration stops the writes of the source etcd.
 const INTERVAL: Duration = Duration::from_secs(3);
 /// Time after which the leader undoes an unfinished switch from etcd. The member that runs the switch times out earlier.
 const PATIENCE: Duration = SWITCH_TIMEOUT.saturating_add(Duration::from_secs(3));
@@ -54,7 +54,7 @@ async fn undo_abandoned<N: Log>(node: &Rc<N>, client: &Client, phase: Phase) {
     let Ok(mut raised) = alarms::own_ids(client).await else { return };
     let count = raised.len();
     raised.retain(|id| alarms::age(&**node, *id) > PATIENCE);
-    // A switch from etcd counts as abandoned if none of its alarms is recent.
+    // A switch stops etcd's writes by raising alarms there. It counts as abandoned if all of them are older than `PATIENCE`.
     let is_stuck = phase == Phase::Switching && raised.len() == count;
     if is_stuck || !raised.is_empty() {
         tracing::warn!("undoing a switch that was not finished");
@@ -69,7 +69,7 @@ async fn keep_stopped(client: &Client) -> Result<bool, Status> {
     let raised = alarms::own(client).await?;
     if let [alarm] = &raised[..]
         && alarms::takes_writes(client).await?
-        // Read the alarms again: `etcdctl alarm disarm` removes them one by one, and may have been halfway.
+        // Confirm that the alarm is still raised: an operator's `etcdctl alarm disarm` removes alarms one by one.
         && alarms::own(client).await? == raised
     {
         tracing::error!(

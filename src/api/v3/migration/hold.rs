@@ -81,7 +81,8 @@ pub(super) async fn count<N: Tasks>(node: &N) -> i64 {
     node.compute(move || view.held_leases().len() as i64).await
 }
 
-/// Compares etcd's leases with this cluster's. `remains` has the findings so far if the future is dropped.
+/// Adds to `remains` the leases that clients still renew at etcd, and those that live at etcd but not in this cluster. If the
+/// future is dropped, `remains` has those found so far.
 pub(super) async fn examine<N: Leader>(
     node: &N,
     client: &Client,
@@ -92,7 +93,7 @@ pub(super) async fn examine<N: Leader>(
     remains.unexamined_leases = leases.len() as i64;
     for leases in leases.chunks(LEASES_AT_ONCE) {
         let ids: Vec<i64> = leases.iter().map(|lease| lease.id).collect();
-        // This cluster is asked first, so that the time between the requests cannot look like a renewal at etcd.
+        // Read this cluster's TTLs before etcd's. Otherwise the delay would make etcd's look longer, as after a renewal there.
         let asked: Vec<_> = ids.iter().map(|&id| remaining_here(node, LeaseId(id))).collect();
         let mut here = Vec::new();
         for response in asked {

@@ -95,7 +95,7 @@ pub(in crate::api::v3) fn pass_on<N: Node>(node: &Rc<N>, call: Call, serve: impl
     });
 }
 
-/// Checks the permissions for keys and users. `access` has checked that the method allows the user.
+/// Checks the caller's permissions before a call is forwarded to etcd. `access` has checked that the user may call the method.
 fn permit(view: &View, call: &Call) -> Result<(), Status> {
     let (auth, message) = (view.auth(), &call.message);
     if !auth.is_enabled() {
@@ -176,14 +176,14 @@ async fn answered<N: State>(node: &N, answer: Bytes) -> Result<Encoded, Status> 
     let migration = &node.state().migration;
     let progress =
         migration.wait_for(|it| !is_following(it.phase) || it.revision >= revision).await;
-    // If etcd was declared lost meanwhile, this cluster may lack the write, so the client gets a timeout.
+    // If the migration has ended meanwhile because etcd is lost, this cluster may lack the forwarded write: report a timeout.
     if progress.phase.is_none() && revision > 0 && node.published().view.compacted().0 > revision {
         return Err(Unavailable::TimedOut.into());
     }
     let header = node.header_at(&node.published(), urd_base::ids::Revision(revision));
     let mut encoded = Encoded::with_capacity(answer.len() + 64);
     encoded.buffer().extend_from_slice(&answer);
-    // Appending a second header overrides etcd's: protobuf decoders merge both, and use the later values.
+    // Append this member's header to etcd's response: protobuf decoders merge both headers, and use the later values.
     encoded.append(&Headed { header: Some(header) });
     Ok(encoded)
 }
@@ -209,7 +209,7 @@ pub async fn catch_up<N: Log>(node: &Rc<N>) -> Result<(), Unavailable> {
     or(work, late).await
 }
 
-/// etcd's newest revision.
+/// Asks the etcd that this cluster follows for its newest revision.
 async fn newest<N: State>(node: &N) -> Result<i64, Unavailable> {
     let client = node.state().migration.client().ok_or(Unavailable::Incomplete)?;
     switch::newest(client, CALL_TIMEOUT).await.map_err(|status| {

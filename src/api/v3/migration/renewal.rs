@@ -11,7 +11,7 @@ use urd_store::mirror::Phase;
 
 use crate::api::node::{Leader, Tasks};
 
-/// Renews a lease at etcd or at this cluster's leader.
+/// Renews a lease: at etcd while this cluster follows it, otherwise at this cluster's leader.
 pub fn renew<N: Leader>(node: &Rc<N>, id: LeaseId) -> oneshot::Receiver<LeaseResponse> {
     if !node.state().migration.is_on() {
         return node.request_lease(LeaseRequest::Renew(id));

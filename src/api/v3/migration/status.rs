@@ -37,7 +37,7 @@ pub(super) async fn status<N: Leader>(node: &N) -> StatusResponse {
     }
 }
 
-/// The part of the status that this member knows itself.
+/// The migration's status without a request to etcd: only this member's phase and revision, and `problem`.
 pub(super) fn without_etcd<N: State>(node: &N, problem: String) -> StatusResponse {
     let phase = match node.state().migration.progress().phase {
         None => urdpb::Phase::None,

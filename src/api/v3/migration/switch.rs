@@ -39,7 +39,7 @@ use crate::rpc::method::Method;
 use crate::rpc::reply::response_to;
 use crate::rpc::status::{Code, Status};
 
-/// Timeout of the switch of writes from etcd to this cluster. If the member that runs it stops, the leader undoes it later.
+/// Timeout of switching writes from etcd to this cluster. If the switching member stops midway, the leader undoes the switch.
 pub(super) const SWITCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of the check that this cluster has etcd's newest revision.
 const LAG_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,7 +47,7 @@ const LAG_TIMEOUT: Duration = Duration::from_secs(5);
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of `HashKV` at etcd.
 const HASH_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest hashing time for which writes stay stopped. If hashing takes longer, the data are compared after the switch.
+/// If the trial `HashKV` took longer than this, the final hashes are compared after the switch, not while writes are stopped.
 const HASH_PAUSE_MAX: Duration = Duration::from_millis(300);
 /// Pause before another attempt to undo a switch, or to compare hashes with etcd.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -97,7 +97,7 @@ pub(super) async fn finish<N: Log + Upkeep>(
     let reason = reason.trim_start_matches("urd: ");
     match go_back(node, &client, &[alarm]).await {
         Ok(true) => {
-            // The switch has succeeded despite its error, so etcd's newest revision is the last one that was copied.
+            // The switch to this cluster was committed despite the error, so etcd's newest revision is the last copied one.
             let revision = newest(&client, CALL_TIMEOUT).await.unwrap_or(0);
             Ok(FinishResponse {
                 checks,
@@ -157,7 +157,7 @@ async fn switch<N: Log + Upkeep>(
         return Err(refused("somebody else has ended it"));
     }
     let hash = compared?;
-    // Verify that the alarms still stop etcd: any write that etcd has accepted meanwhile would be lost.
+    // Verify that the alarms raised at etcd still block its writes: any write that etcd has accepted meanwhile would be lost.
     let (raised, takes_writes) = zip(alarms::own(client), alarms::takes_writes(client)).await;
     let raised = raised?.iter().filter(|raised| raised.member_id == alarm).count();
     if raised != 1 + usize::from(holds_leases) {
@@ -177,12 +177,13 @@ async fn switch<N: Log + Upkeep>(
     Ok(FinishResponse { revision, hash, pause_ms, ..FinishResponse::default() })
 }
 
-/// Milliseconds since writes were stopped.
+/// Milliseconds since `begun`, when the switch from etcd began to block clients' writes.
 fn pause(begun: Instant) -> i64 {
     i64::try_from(begun.elapsed().as_millis()).unwrap_or(i64::MAX)
 }
 
-/// Returns to [`Phase::Following`], and then disarms the alarms with these ids. True if the migration had already ended.
+/// Undoes a switch from etcd: returns to [`Phase::Following`], and then disarms the alarms `ids` that block etcd's writes.
+/// Returns true, and undoes nothing, if the migration had already ended.
 ///
 /// # Errors
 /// etcd does not respond, so the alarms may still be raised.
@@ -237,7 +238,7 @@ async fn compare<N: Upkeep>(node: &Rc<N>, client: &Client, revision: i64) -> Res
         {
             return Ok(own.hash);
         }
-        // Try again with revision 0, the newest: versions of etcd differ in how they hash a revision that was just compacted.
+        // Hash again at revision 0, the newest: versions of etcd differ in how they hash a revision that was just compacted.
         let newest = hashes(node, client, 0).await?;
         let is_at =
             |it: &HashKvResponse| it.header.as_ref().is_some_and(|it| it.revision == revision);
@@ -260,7 +261,7 @@ fn is_equal(own: &HashKvResponse, etcd: &HashKvResponse) -> bool {
     (own.hash, own.compact_revision) == (etcd.hash, etcd.compact_revision)
 }
 
-/// The hashes of this cluster and of etcd. Revision 0 is the newest one.
+/// Runs `HashKV` at `revision` (0: the newest) on this member and on etcd. Returns the responses in that order.
 async fn hashes<N: Upkeep>(
     node: &Rc<N>,
     client: &Client,
@@ -340,7 +341,7 @@ fn can_hold<N: State>(node: &N) -> bool {
     node.published().view.members().version().has(Feature::MigrationHold)
 }
 
-/// The error text for a `finding` that is only safe with the cluster version of `Feature::MigrationHold`.
+/// The error text that asks for an upgrade of all members, because `finding` makes a switch from etcd unsafe without one.
 fn needs_upgrade(finding: &str) -> String {
     let version = Feature::MigrationHold.needs();
     format!("{finding}, which is only safe with cluster version {version}: upgrade all members")

@@ -35,14 +35,14 @@ pub(super) struct Delivery {
     unread: Option<(Reading, Position, View)>,
     /// The ids of the watcher groups that still have to get events, each with its events, or `None` if they are too large.
     groups: VecDeque<(u32, Option<EncodedEvents>)>,
-    /// The last watcher in the first of `groups` for which the events are queued.
+    /// The last watcher that has got its events, in the first of `groups`. Delivery resumes after it.
     last: Option<Member>,
 }
 
 /// The state of a scan that encodes new events into the watcher groups that they match.
 #[derive(Debug, Default)]
 struct Reading {
-    /// The ids of the watcher groups for which the scan has found events.
+    /// The ids of the watcher groups that match at least one of the key changes read so far.
     changed: Vec<u32>,
     /// Bytes of events that may still be encoded, for all watcher groups together.
     space: usize,
@@ -81,7 +81,7 @@ impl Reading {
 }
 
 impl Hub {
-    /// Reads and queues some of the new events in `view`. True if none are left.
+    /// Reads some of the new events in `view`, and queues them for synced watchers. True if no events are left.
     pub fn step(&mut self, view: &View) -> bool {
         self.end_forbidden(view);
         if self.delivery.is_none() {
@@ -100,7 +100,7 @@ impl Hub {
         self.is_current
     }
 
-    /// Reads the next events, and begins their delivery.
+    /// Reads the next revisions from `view`, and encodes their events for delivery to the synced watchers.
     fn read(&mut self, view: &View) {
         if self.watchers == 0 {
             self.next = view.revision().next();
@@ -137,7 +137,7 @@ impl Hub {
         self.end_waits();
     }
 
-    /// Continues reading the last revision of a delivery, if it is only partly read.
+    /// Encodes more events of the last revision in `delivery`, if that revision was too large to read in one step.
     fn read_rest(&mut self, delivery: &mut Delivery) {
         let Some((mut reading, position, view)) = delivery.unread.take() else { return };
         let mut work = 0;
@@ -173,7 +173,7 @@ impl Hub {
         }
     }
 
-    /// Queues the events that were read for another batch of synced watchers. True once all watchers have them.
+    /// Queues the pending events for up to `STEP_WATCHERS` more synced watchers. True once all of them have the events.
     fn deliver(&mut self) -> bool {
         let Some(mut delivery) = self.delivery.take() else { return true };
         self.read_rest(&mut delivery);

@@ -66,7 +66,7 @@ pub(super) struct EncodedEvents {
     ends: Vec<usize>,
 }
 
-/// Events of one response.
+/// The encoded events that go into one `WatchResponse`.
 #[derive(Clone, Debug)]
 pub(super) struct Part {
     pub(super) events: Bytes,
@@ -80,12 +80,12 @@ impl EncodedEvents {
         self.bytes.len()
     }
 
-    /// All events in one response.
+    /// Returns all encoded events for a single `WatchResponse`, without fragmentation.
     pub(super) fn whole(&self) -> Part {
         Part { events: self.bytes.clone(), count: self.ends.len(), is_fragment: false }
     }
 
-    /// The events in parts of less than `bytes_max`, unless a single event is larger.
+    /// Splits the events into response fragments of less than `bytes_max` each, unless a single event is larger.
     pub(super) fn parts(&self, bytes_max: usize) -> Vec<Part> {
         let (mut parts, mut begin) = (Vec::new(), 0);
         let mut ends = self.ends.iter().copied().peekable();
@@ -106,7 +106,7 @@ impl EncodedEvents {
 /// A response with events. Responses to several watchers share long events.
 #[derive(Debug)]
 pub struct Outgoing {
-    /// The message without `events`.
+    /// The encoded `WatchResponse` without its field `events`.
     pub head: Encoded,
     /// The encoded field `events`, which follows `head`.
     pub events: Bytes,

@@ -38,7 +38,7 @@ impl<T: Copy + Ord> Few<T> {
         }
     }
 
-    /// Appends up to `count` values to `found`, in their order: those after `last`, or the first ones.
+    /// Appends up to `count` of the set's values to `found`, ascending. Begins after `last`, or at the lowest if that is `None`.
     pub(super) fn next(&self, last: Option<T>, count: usize, found: &mut Vec<T>) {
         match self {
             Self::None => {}

@@ -30,7 +30,7 @@ pub(super) struct Group {
     /// Number of the group's watchers, synced or not.
     watchers: u32,
     pub(super) synced: Few<Member>,
-    /// Events that are being read for the synced watchers.
+    /// The events that the current scan of new revisions has collected for the group's synced watchers.
     pub(super) events: Option<Box<Events>>,
 }
 
@@ -42,7 +42,7 @@ struct OfKey {
 }
 
 impl OfKey {
-    /// The 32-bit hash repeated to 64 bits, since the table uses both the high and the low bits.
+    /// The key's 32-bit hash repeated to 64 bits, since the hash table uses both the high and the low bits.
     fn spread(&self) -> u64 {
         u64::from(self.hash) << 32 | u64::from(self.hash)
     }
@@ -77,7 +77,7 @@ impl Groups {
         group
     }
 
-    /// Removes one watcher from a group's count, and removes the group with its last watcher.
+    /// Decrements the number of watchers in `group`, and removes the group when none is left.
     pub(super) fn leave(&mut self, group: u32) {
         let left = &mut self.slab[group as usize];
         left.watchers -= 1;
@@ -139,7 +139,7 @@ impl Groups {
         group
     }
 
-    /// Appends the groups whose range has `key`.
+    /// Appends to `found` the ids of the watcher groups whose key range contains `key`.
     pub(super) fn find_all(&self, key: &[u8], found: &mut Vec<u32>) {
         if !self.keys.is_empty() {
             self.find_key(key, found);

@@ -65,16 +65,16 @@ pub struct Hub {
     pub(super) is_current: bool,
     /// Streams with a progress request, which is answered once all current events are queued.
     pub(super) progress_wanted: Vec<usize>,
-    /// Responses of this size are sent in fragments to watchers that accept them.
+    /// Size from which a watch response is split into fragments, if its watcher has set `fragment`.
     pub(super) fragment_bytes: usize,
     /// Limit of the bytes queued for each stream: [`OUTBOX_BYTES_MAX`], except in tests.
     outbox_bytes_max: usize,
     /// The memory budget to which encoded events are charged.
     pub(super) memory: Arc<Memory>,
-    /// The header of responses, without its revision.
+    /// The header template for all watch responses. Each response sets the revision itself.
     pub(super) header: ResponseHeader,
     events_sent: u64,
-    /// Whether authentication is enabled, and the auth revision, when the watchers' users were last checked.
+    /// Auth's enabled flag and revision at the last check of the watchers' permissions. A change triggers another check.
     auth: (bool, u64),
 }
 
@@ -137,7 +137,7 @@ impl Hub {
         self.header = header;
     }
 
-    /// Adds a stream, and returns its key.
+    /// Adds a watch stream, and returns the number that the hub's other methods take as `stream`.
     pub fn open(&mut self) -> usize {
         self.streams.insert(Stream::default())
     }
@@ -160,7 +160,7 @@ impl Hub {
         self.streams.iter_mut().for_each(|(_, stream)| stream.wake());
     }
 
-    /// Takes the next responses to send.
+    /// Takes the next queued responses of a watch stream, to be sent to its client.
     pub fn pop(&mut self, stream: usize) -> Option<Output> {
         let (output, events) = self.streams[stream].outbox.take(self.header)?;
         self.events_sent += events as u64;
@@ -176,12 +176,12 @@ impl Hub {
         self.streams[stream].outbox.bytes() > self.outbox_bytes_max.min(self.sizes().outbox)
     }
 
-    /// Whether some watchers of the stream are behind.
+    /// Whether the stream has lagging watchers, which must catch up from the history.
     pub(super) fn is_behind(&self, stream: usize) -> bool {
         !self.streams[stream].behind.is_empty()
     }
 
-    /// Counts events of a large revision as sent.
+    /// Adds to the metric of sent events, for a revision so large that it is sent in parts.
     pub(super) fn count_sent(&mut self, events: usize) {
         self.events_sent += events as u64;
     }
@@ -305,11 +305,11 @@ impl Hub {
         }
     }
 
-    /// Ends a progress interval for the streams from `from` on. Sends the progress to the watchers that asked for it and got
-    /// no events in the interval. Returns the stream at which to go on after other work.
+    /// Sends periodic progress notifications to the watchers that asked for them and got no events in the interval. Begins at
+    /// stream number `from`. If it pauses for other work, returns the number at which to resume.
     pub fn interval(&mut self, from: usize) -> Option<usize> {
         let (last, _) = self.streams.iter().next_back()?;
-        // During a delivery, report progress only up to its beginning: some watchers have not got its events yet.
+        // While new events are still being queued for some watchers, report progress only up to the revision before them.
         let next = self.delivery.as_ref().map_or(self.next, |delivery| delivery.begin);
         let header = self.header;
         let mut work = 0;

@@ -97,7 +97,7 @@ impl Large {
             if is_full {
                 return ControlFlow::Break(());
             }
-            // A matching change costs more, since its value and its previous value are looked up.
+            // A change that matches the watcher uses more of this step's work budget: its value and previous value are looked up.
             work += 2 * CHANGE_COST_BYTES;
             if self.left == 0 {
                 self.next = (change.position(), 0);
@@ -108,13 +108,13 @@ impl Large {
         is_full || self.unmeasured.is_none()
     }
 
-    /// Encodes the fields of the current response that come before its events.
+    /// Encodes the fields of the current `WatchResponse` that precede its events, such as the header and the watch id.
     fn head(&self) -> Bytes {
         let fragment = self.unmeasured.is_some();
         WatchResponse { fragment, ..self.head.clone() }.encode_to_vec().into()
     }
 
-    /// Encodes the next bytes of the current response: at most `bytes_max`, and none if this step finds no matching event.
+    /// Encodes up to `bytes_max` more bytes of the response's events. Empty if no change read in this call matches the watcher.
     fn part(&mut self, bytes_max: usize, memory: &Arc<Memory>) -> Bytes {
         let bytes_max = bytes_max.min(self.left);
         let part = match self.kept.len() {
@@ -165,7 +165,7 @@ impl Large {
 
     /// Encodes all responses of the revision at once, without flow control. Tests and the simulator use this.
     pub(super) fn into_messages(mut self) -> Vec<Bytes> {
-        // A memory budget of 0 exercises the path on which a split event is encoded anew for each part.
+        // Use a memory budget of 0, so that tests cover the re-encoding of events that span several parts of a response.
         let (mut messages, memory) = (Vec::new(), Arc::new(Memory::new(0)));
         loop {
             while !self.measure() {}

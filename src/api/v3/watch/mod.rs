@@ -47,7 +47,7 @@ pub use self::hub::{Hub, Owner, Watched, watched_keys};
 
 /// Requests that a stream takes before other tasks run.
 const REQUESTS_PER_PASS: usize = 64;
-/// For `REQUESTS_PER_PASS`, a large request counts as one more for each multiple of this size.
+/// Each this many bytes of a watch request count as one more request against the limit `REQUESTS_PER_PASS`.
 const REQUEST_BYTES: usize = 16 * 1024;
 
 pub fn watch<N: Leader + Watching>(
@@ -104,7 +104,7 @@ struct Requests {
 struct Prefetch(Option<BoxedLocal<()>>);
 
 impl Prefetch {
-    /// Whether the next step of catching up finds its pages in memory. If not, the stream is woken later.
+    /// Prefetches the history that the stream's lagging watchers read next. False while that runs: the task is woken later.
     fn is_done<N: Tasks>(
         &mut self,
         node: &Rc<N>,
@@ -202,7 +202,7 @@ fn pass<N: Tasks + Watching>(
     Poll::Pending
 }
 
-/// Takes some of the requests that have arrived. Returns whether it has left others for the next pass.
+/// Handles a bounded number of a watch stream's requests. Returns true if it stopped at a limit, so that more may be waiting.
 fn take_requests<N: Tasks + Watching>(
     node: &Rc<N>,
     key: usize,
@@ -212,7 +212,7 @@ fn take_requests<N: Tasks + Watching>(
 ) -> Result<bool, Status> {
     let mut taken = 0;
     while !requests.has_ended {
-        // Take no more requests after a full batch, or while the client leaves too many responses unread.
+        // Stop reading watch requests to let other tasks run, or while the client leaves too many responses unread.
         if taken >= REQUESTS_PER_PASS || node.state().watchers.borrow().is_full(key) {
             return Ok(true);
         }
@@ -256,7 +256,7 @@ fn take<N: Tasks + Watching>(
         // Subscribe before the watcher is created, so that no event is compacted before this shard has read it.
         node.set_watching(true);
     }
-    // Deliver pending events before the request. Even if some are left, a new watcher begins after the newest revision.
+    // Deliver pending events before handling the request. Even if some remain, a new watcher begins after the newest revision.
     deliver_events(&**node);
     let published = node.published();
     let mut hub = node.state().watchers.borrow_mut();
@@ -275,7 +275,7 @@ fn take<N: Tasks + Watching>(
     Ok(())
 }
 
-/// The user of a new watcher, or the reason why the user may not watch.
+/// Checks that the client may watch the requested keys, and returns the user that will own the watcher, if any.
 fn watcher<N: Tasks>(
     node: &N,
     view: &View,

@@ -17,7 +17,7 @@ use crate::rpc::encoded::{Encoded, Frames};
 
 /// The watch id of responses about no watcher or about all of them: etcd's `InvalidWatchID`.
 pub(super) const NO_WATCH_ID: i64 = -1;
-/// Bytes of short responses that are sent together.
+/// Short watch responses are gathered into one send until they have this many bytes.
 const FRAMES_BYTES: usize = 32 * 1024;
 /// Protobuf's field number of `WatchResponse.watch_id`.
 const WATCH_ID_FIELD: u32 = 2;
@@ -26,7 +26,7 @@ const HEAD_BYTES: usize = 48;
 /// Bytes that a queued large revision counts as: above any queue limit, so that the stream counts as full.
 const LARGE_COST_BYTES: usize = 1 << 30;
 
-/// The next messages of a stream.
+/// Watch responses that were taken from a stream's outbox, to be sent to the client.
 #[derive(Debug)]
 pub enum Output {
     Short(Frames),
@@ -36,7 +36,7 @@ pub enum Output {
 }
 
 impl Output {
-    /// The encoded `WatchResponse`s.
+    /// Converts this output to one protobuf-encoded `WatchResponse` for each message.
     pub fn into_messages(self) -> Vec<Bytes> {
         match self {
             Self::Short(frames) => frames.into_messages().map(Encoded::into_payload).collect(),
@@ -65,7 +65,7 @@ enum Queued {
 #[derive(Debug)]
 struct Batch {
     part: Part,
-    /// The revision in the header of the responses.
+    /// The revision in the header of each `WatchResponse` that carries these events.
     revision: Revision,
     watch_ids: Vec<i64>,
     /// Number of the watchers in `watch_ids` whose responses are already encoded.
@@ -73,7 +73,7 @@ struct Batch {
 }
 
 impl Queued {
-    /// Bytes that this item counts as in the outbox.
+    /// Bytes that this queued item counts towards the size limit of the watch stream's outbox.
     fn cost(&self) -> usize {
         match self {
             Self::Response { message, .. } => size_of::<Self>() + message.payload_len(),
@@ -90,7 +90,7 @@ impl Batch {
         self.watch_ids.len() - self.taken
     }
 
-    /// The next response, without its events.
+    /// Advances to the batch's next watcher, and returns its `WatchResponse` without the events.
     fn head(&mut self, header: ResponseHeader) -> WatchResponse {
         let watch_id = self.watch_ids.get(self.taken).copied().unwrap_or(NO_WATCH_ID);
         self.taken += 1;
@@ -143,7 +143,7 @@ impl Outbox {
         self.bytes
     }
 
-    /// Events that wait, counted once for each watcher.
+    /// The number of unsent events, counted once for each watcher that gets them. Events of large revisions are not counted.
     pub(super) fn events(&self) -> usize {
         let events = |queued: &Queued| match queued {
             Queued::Response { .. } | Queued::Large(_) => 0,
@@ -187,7 +187,7 @@ impl Outbox {
         self.bytes = self.queue.iter().map(Queued::cost).sum();
     }
 
-    /// Takes the next responses, with the number of their events. They get `header` with their own revisions.
+    /// Dequeues the next watch responses, and counts their events. Responses with events use `header` with its revision replaced.
     pub(super) fn take(&mut self, header: ResponseHeader) -> Option<(Output, usize)> {
         let (mut frames, mut events) = (Frames::default(), 0);
         while let Some(next) = self.queue.front_mut() {
@@ -223,7 +223,7 @@ impl Outbox {
         (!frames.is_empty()).then_some((Output::Short(frames), events))
     }
 
-    /// Removes the first queued item, unless it has events that further watchers have to get.
+    /// Removes the outbox's first item, unless it is a batch of events that some of its watchers have not been sent yet.
     fn drop_taken(&mut self) {
         if let Some(Queued::Events(batch)) = self.queue.front()
             && batch.left() > 0
@@ -232,7 +232,7 @@ impl Outbox {
         }
         self.bytes -= self.queue.pop_front().as_ref().map_or(0, Queued::cost);
         if self.queue.is_empty() {
-            // Free the memory: streams are long-lived, and mostly idle.
+            // Free the empty queue's allocation: watch streams are long-lived, and mostly idle.
             self.queue = VecDeque::new();
         }
     }

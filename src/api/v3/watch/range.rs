@@ -7,7 +7,7 @@ use urd_proto::etcdserverpb::WatchCreateRequest;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_store::watch::Change;
 
-/// One key, or the keys from `key` on. Clones share the bytes.
+/// The keys that a watcher watches: a single key, or a range that begins at `key`. Clones share the bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Range {
     pub(super) key: Arc<[u8]>,
@@ -40,7 +40,7 @@ impl Range {
         matches!(&self.end, End::Before(end) if self.key >= *end)
     }
 
-    /// The range end of a `RangeRequest`.
+    /// The end of the watched range, encoded as etcd's `range_end`: empty for a single key, `\0` for no end.
     pub(super) fn range_end(&self) -> Cow<'_, [u8]> {
         match &self.end {
             End::OneKey => Cow::Borrowed(&[]),

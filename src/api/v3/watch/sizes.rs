@@ -3,14 +3,15 @@
 /// Limit of the bytes of responses queued for one watch stream. Beyond it, the stream's watchers fall behind.
 pub(super) const OUTBOX_BYTES_MAX: usize = 1 << 20;
 
-/// Limits of the bytes of watch events that a shard reads, encodes and queues at once. Each scanned change adds a fixed cost.
+/// Limits of the bytes of watch events that a shard reads, encodes and queues at once.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
-    /// No further revision is read after this many bytes. This limits a response, unless a single revision is larger.
+    /// Bytes of events after which a scan of the history begins no further revision. Each scanned change also counts a few bytes.
+    /// This limits a watch response, unless a single revision is larger.
     pub(super) read: usize,
-    /// The most bytes of events that are encoded for all synced watchers together.
+    /// Most bytes of events that one scan of new revisions encodes for all synced watchers together.
     pub(super) shared: usize,
-    /// The most bytes of events that are encoded for one watcher that is behind.
+    /// Most bytes of events that one scan of the history encodes for a lagging watcher.
     pub(super) own: usize,
     pub(super) outbox: usize,
 }

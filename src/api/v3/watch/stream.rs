@@ -24,7 +24,7 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// Whether the user has another password now, or was deleted.
+    /// Whether the watch's user was deleted or got a new password since the watch was created. False unless it used a token.
     pub(super) fn is_outdated(&self, auth: &Auth) -> bool {
         let Some(hash) = &self.password_hash else { return false };
         auth.user(&self.user).is_none_or(|user| user.password_hash() != hash)
@@ -33,7 +33,7 @@ impl Owner {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// The watcher has all events that the shard has read, or gets them in the running delivery.
+    /// The watcher is up to date: it has, or is just being sent, all events that its shard has read from the history.
     Synced,
     /// The watcher catches up from the history.
     Behind,
@@ -54,7 +54,7 @@ pub(super) enum Progress {
 /// One watcher. It is kept small, since a server may have a million: its key range and filters are stored in its group.
 #[derive(Debug)]
 pub(super) struct Watcher {
-    /// The next revision to send. For a synced watcher, the one at which it became synced.
+    /// The next revision whose events the watcher needs. It is not advanced while the watcher is synced.
     pub(super) next: Revision,
     /// The watcher's user. Most watchers of a stream share one allocation.
     pub(super) owner: Option<Arc<Owner>>,
@@ -63,7 +63,7 @@ pub(super) struct Watcher {
     pub(super) progress: Progress,
     /// The watcher takes large responses in fragments.
     pub(super) fragment: bool,
-    /// The watcher's request named the revision `next`, which did not exist yet.
+    /// The watcher's start revision was in the future when the watcher was created.
     pub(super) is_early: bool,
 }
 
@@ -87,11 +87,11 @@ pub(super) struct Stream {
     pub(super) id_next: i64,
     /// The ids of the lagging watchers, which catch up from the history.
     pub(super) behind: BTreeSet<i64>,
-    /// The id from which the search for the next watcher in `behind` begins, so that they take turns.
+    /// The watch id at which the round-robin over the stream's lagging watchers continues.
     pub(super) read_next: i64,
     /// The client has sent a progress request that is not answered yet.
     pub(super) wants_progress: bool,
-    /// The owner of the most recently created watcher.
+    /// The user of the stream's newest watcher, kept so that further watchers of that user share the allocation.
     owner: Option<Arc<Owner>>,
 }
 

@@ -74,7 +74,7 @@ impl Address {
             .map_err(|_| invalid())
     }
 
-    /// The URL of an object, for messages.
+    /// The `s3://` URL of the object `name`, to show in error and log messages.
     pub(in crate::archive) fn object(&self, name: &str) -> PathBuf {
         format!("{SCHEME}{}/{}{name}", self.bucket, self.prefix).into()
     }
@@ -125,7 +125,7 @@ fn keys(get: impl Fn(&str) -> Option<String>) -> Option<Credentials> {
     })
 }
 
-/// A value in a section of an INI file.
+/// Looks up the value of the key `name` under `[section]` in the text of an INI file.
 fn setting(text: &str, section: &str, name: &str) -> Option<String> {
     let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
     let is_head = |line: &&str| {

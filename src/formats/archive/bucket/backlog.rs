@@ -8,7 +8,7 @@ use crate::archive::file::Record;
 
 /// Size limit of the backlog. Beyond it, the oldest entries are dropped, and the archive has a gap.
 const BYTES_MAX: usize = if cfg!(test) { 1000 } else { 128 << 20 };
-/// Memory of an entry besides its batch.
+/// Estimated memory overhead of a raft entry in the upload backlog, in addition to its payload.
 const ENTRY_BYTES: usize = 128;
 
 /// The newest applied entries, kept in memory for upload. Invariant: the indexes are consecutive.

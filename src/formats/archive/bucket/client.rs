@@ -39,9 +39,9 @@ pub(super) struct Client {
     agent: Agent,
 }
 
-/// Why an attempt has failed.
+/// Why one attempt of an S3 request has failed, which decides whether the request is retried.
 enum Failed {
-    /// Another attempt may succeed.
+    /// A transient failure of an S3 request, with its error text. A retry may succeed.
     ForNow(String),
     ForGood(io::Error),
 }
@@ -92,7 +92,7 @@ impl Client {
         format!("{}{name}", self.address.prefix)
     }
 
-    /// The names and sizes of the objects after `after`, in their order.
+    /// Lists the names and sizes of the archive's objects, sorted by name. With `after`, lists only the names that sort after it.
     pub(super) fn list(&self, after: Option<&str>) -> Result<Vec<(String, u64)>, Error> {
         let (call, prefix) = (Call::new("list", "", "GET"), &self.address.prefix);
         let (mut all, mut token) = (Vec::new(), None::<String>);
@@ -120,7 +120,7 @@ impl Client {
         }
     }
 
-    /// The bytes of a range, which must not be empty. Fewer if the object ends before.
+    /// Downloads a byte range of the object `name`, or less if the object ends earlier. `range` must not be empty.
     pub(super) fn get(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
         let header = Some(("range", format!("bytes={}-{}", range.start, range.end - 1)));
         let (call, key) = (Call { header, ..Call::new("read", name, "GET") }, self.key(name));

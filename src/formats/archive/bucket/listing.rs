@@ -14,7 +14,7 @@ use crate::archive::input::Input;
 
 /// The end of an encrypted object's name.
 pub(super) const ENCRYPTED: &str = ".age";
-/// Bytes of an object that one request downloads.
+/// Objects are downloaded from the bucket in ranges of this size, one for each request.
 const BLOCK_BYTES: u64 = 8 << 20;
 
 pub(in crate::archive) struct Listing {
@@ -32,8 +32,8 @@ impl Listing {
         Ok(listing)
     }
 
-    /// Adds the objects whose names sort after the last known one. It misses a base snapshot that was completed after a later
-    /// log.
+    /// Lists the bucket's objects whose names sort after the last known one. This misses a base snapshot whose upload ended after
+    /// that of a later log file.
     pub(super) fn update(&mut self) -> Result<(), Error> {
         let after = self.sizes.last_key_value().map(|(name, _)| name.clone());
         self.client
@@ -51,7 +51,7 @@ impl Listing {
         }
     }
 
-    /// The name and the size of a piece's object.
+    /// The name and the size in bytes of the bucket's object that holds the archive file `piece`.
     pub(super) fn object(&self, piece: &Piece) -> (String, u64) {
         let encrypted = piece.name() + ENCRYPTED;
         let name = if self.sizes.contains_key(&encrypted) { encrypted } else { piece.name() };
@@ -59,7 +59,7 @@ impl Listing {
         (name, bytes)
     }
 
-    /// Returns the object's URL, and its content.
+    /// Opens an archive file in the bucket. Returns its URL, and a reader that decrypts it if it is encrypted.
     pub(in crate::archive) fn open(
         &self,
         piece: &Piece,
@@ -103,7 +103,7 @@ struct Object {
     name: String,
     bytes: u64,
     offset: u64,
-    /// The last block, with its offset.
+    /// The most recently downloaded range of the object: its offset and its bytes.
     block: (u64, Vec<u8>),
 }
 

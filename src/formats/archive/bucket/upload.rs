@@ -48,7 +48,7 @@ impl Recipients {
     }
 }
 
-/// Bytes that are not sent yet.
+/// Buffer for the bytes of an object that are not uploaded yet. The encryptor, if any, writes into it.
 #[derive(Clone, Default)]
 struct Pending(Rc<RefCell<Vec<u8>>>);
 
@@ -77,7 +77,7 @@ pub(super) struct Upload {
 const IN_MEMORY: &str = "invariant: a write to memory does not fail";
 
 impl Upload {
-    /// Begins the upload of `piece`, which will be about `bytes` long.
+    /// Begins the upload of the archive file `piece`. Its expected length, `bytes`, decides the multipart upload's part size.
     pub(super) fn begin(
         client: &Client,
         recipients: &Recipients,

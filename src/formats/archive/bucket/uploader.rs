@@ -35,13 +35,13 @@ const OWNER: &str = "cluster";
 const LOST: &str = "lost";
 const LOSS: &str = "it has data that this cluster has lost. Restore them with --restore-from in empty directories. To keep this \
                     cluster's data, use another prefix, or add --restore-from with this URL";
-/// Bytes of entries after which an upload does not wait for the interval, and after which an object ends.
+/// Target size of a log object. Once this many bytes of entries wait, the leader uploads before the upload interval is over.
 const LOG_BYTES: usize = 16 << 20;
 /// Number of log objects after which a new base snapshot is due, since a restore makes a request for each.
 const LOGS_MAX: usize = 10_000;
-/// Old objects that are removed in one step.
+/// The most expired objects that one step of the uploader deletes from the bucket.
 const REMOVALS_MAX: usize = 32;
-/// Interval of whole listings, which show what another member has removed.
+/// Interval at which the whole bucket is listed again, to notice objects that another member has deleted.
 const LISTING_INTERVAL: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Debug)]
@@ -65,7 +65,7 @@ impl Settings {
     }
 }
 
-/// The member's state at one step of the uploader. Each entry that its view has applied is in the backlog, unless it was lost.
+/// The member's state as passed to `Uploader::step`. Each entry applied in `view` is in the upload backlog, unless it was lost.
 pub(in crate::archive) struct Seen {
     pub(in crate::archive) view: View,
     /// Whether the member leads, and has applied all entries of earlier leaders.
@@ -80,7 +80,7 @@ pub(in crate::archive) struct Uploader {
     backlog: Backlog,
     /// The bucket's objects, and the time of the last full listing. `None` after an error.
     listing: Option<(Listing, Instant)>,
-    /// The timeline that has this member's history, and its last known entry.
+    /// The id of the bucket's timeline that matches this member's log, and its last known entry. `None` if no match is known.
     checked: Option<(u64, Moment)>,
     base: Option<(Piece, Export, Upload)>,
     /// When to check the bucket next, and whether that is a retry after an error, which never happens early.
@@ -112,7 +112,7 @@ impl Uploader {
         }
     }
 
-    /// Queues `records`, and uploads what is due. Returns whether a base is in progress, which needs the next call soon.
+    /// Queues `records`, and uploads what is due. True while a base snapshot is partly uploaded: call again soon.
     pub(in crate::archive) fn step(
         &mut self,
         seen: &Seen,
@@ -127,7 +127,7 @@ impl Uploader {
         let is_urgent = match seen.leads {
             _ if is_ending => self.base.is_none(),
             true => self.backlog.bytes >= LOG_BYTES,
-            // A follower checks at most once a second which entries it can drop.
+            // A follower with a large backlog lists the bucket early, at most once a second, to drop uploaded entries.
             false => {
                 self.backlog.bytes >= 2 * LOG_BYTES
                     && now + self.settings.interval >= due + ARCHIVE_RETRY_MIN
@@ -163,8 +163,8 @@ impl Uploader {
         if seen.leads {
             self.upload(seen)?;
         } else if is_ending {
-            // At shutdown a follower uploads too, even if logs then overlap: a stopping leader has transferred its leadership by
-            // now, and the whole cluster may be stopping.
+            // At shutdown a follower uploads too, even if log objects then overlap: a stopping leader has transferred its
+            // leadership by now, and the whole cluster may be stopping.
             self.listing.iter().try_for_each(|(listing, _)| self.check_owner(listing, false))?;
             self.upload_logs()?;
         }
@@ -218,15 +218,16 @@ impl Uploader {
         Ok(())
     }
 
-    /// Refuses a leader that lacks the bucket's newest revision: it would hide that revision and let it expire. The owner check
-    /// misses this, because a cluster that was wiped has its former id.
+    /// Stops uploads by a leader that lacks the bucket's newest revision: they would hide that revision and let it expire.
+    /// Comparing cluster ids misses this, because a cluster that was wiped has its former id.
     fn check_not_behind(&mut self, seen: &Seen) -> Result<(), Error> {
         let last = self.listing().catalogue.pieces().last().copied();
         let Some(last) = last.filter(|it| it.end.revision > seen.view.revision()) else {
             return Ok(());
         };
         if self.checked.is_some_and(|(timeline, _)| timeline == last.timeline) {
-            // Refuse without marking the bucket as lost: another member leads by now, or the data directory is an older copy.
+            // The bucket is ahead of this member, but no data loss is recorded there: another member leads by now, or the data
+            // directory is an older copy.
             let revision = last.end.revision;
             return Err(
                 self.refusal(format!("it has revision {revision}, which this member lacks"))
@@ -243,10 +244,10 @@ impl Uploader {
         Error::io("use", &self.settings.address.object(""))(std::io::Error::other(reason))
     }
 
-    /// Compares the bucket's last entry with this member's.
+    /// Records in `checked` whether the bucket's last entry matches this member's log, so that uploads can continue after it.
     fn check(&mut self, seen: &Seen) {
         let Some(last) = self.listing().catalogue.pieces().last().copied() else {
-            // The bucket has no base or log yet. `checked` stays valid only while the first base is being uploaded.
+            // The bucket has no snapshot or log yet. Keep the chosen timeline only while its base snapshot is being uploaded.
             return self.checked = self.checked.filter(|_| self.base.is_some());
         };
         if self.base.as_ref().is_some_and(|(base, ..)| {
@@ -310,7 +311,7 @@ impl Uploader {
     fn begin(&self, piece: &Piece, bytes: u64) -> Upload {
         let (listing, _) = self.listing.as_ref().expect("invariant: the bucket is listed first");
         let mut upload = Upload::begin(&listing.client, &self.settings.recipients, piece, bytes);
-        // The head names no member, because any member may write the next object.
+        // The object's header has member id 0, because any member may write the bucket's next object.
         let owner = Owner { cluster: self.settings.cluster, member: MemberId(0) };
         upload.write(&file::encode_head(owner, piece.timeline, piece.kind, piece.first));
         upload
@@ -345,7 +346,7 @@ impl Uploader {
         Ok(())
     }
 
-    /// Uploads one part of the base under way.
+    /// Uploads the next part of the unfinished base snapshot, if there is one.
     fn continue_base(&mut self) -> Result<(), Error> {
         let Some((piece, mut export, mut upload)) = self.base.take() else { return Ok(()) };
         let damaged = |damage| Error::damaged(&self.settings.address.object(&piece.name()), damage);
@@ -379,7 +380,7 @@ impl Uploader {
         }
     }
 
-    /// Removes objects that are not needed to restore any moment of the retention.
+    /// Deletes up to `REMOVALS_MAX` objects that no restore to a time within `--archive-retention` needs.
     fn expire(&mut self, time: Time, now: Instant) -> Result<(), Error> {
         let (current, retention) =
             (self.base.as_ref().map(|it| it.0.end.index), self.settings.retention);

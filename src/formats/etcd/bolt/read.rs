@@ -60,7 +60,7 @@ impl Database {
         &self.bytes
     }
 
-    /// Length of all pages together.
+    /// Size of all pages of the database, used or free. The file may be longer.
     pub fn database_bytes(&self) -> u64 {
         self.meta.database_bytes()
     }
@@ -131,7 +131,7 @@ impl Meta {
         })
     }
 
-    /// The meta page at an offset, if it is valid.
+    /// Parses the bbolt meta page at `offset` of `file`. `None` if it is invalid.
     fn at(file: &[u8], offset: usize) -> Option<Self> {
         let page = file.get(offset..)?;
         let content = page.get(PAGE_HEADER_BYTES..)?.get(..META_BYTES)?;

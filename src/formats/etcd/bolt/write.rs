@@ -44,7 +44,7 @@ pub struct Leaf {
     pub first_key: Box<[u8]>,
     /// Number of entries: at least 1, below [`ENTRIES_MAX`].
     pub entries: usize,
-    /// Upper bound of the length of all keys and values.
+    /// Upper bound of the total length of the leaf's keys and values.
     pub bytes: u64,
 }
 
@@ -100,7 +100,7 @@ impl Layout {
         Self { buckets, first_leaf, pages }
     }
 
-    /// A leaf by its number among the leaves of all buckets, with the number of its bucket.
+    /// The leaf at position `number`, counted across all buckets, and the position of its bucket.
     pub(crate) fn leaf(&self, mut number: usize) -> Option<(usize, &Leaf)> {
         for (bucket, Bucket { leaves, .. }) in self.buckets.iter().enumerate() {
             if let Some(leaf) = leaves.get(number) {
@@ -120,7 +120,7 @@ impl Layout {
         self.pages * PAGE_BYTES as u64
     }
 
-    /// All pages before the first leaf.
+    /// Encodes the database file up to its first leaf: meta pages, free list, root bucket and branch pages.
     pub fn head(&self) -> BytesMut {
         let mut out = BytesMut::with_capacity(self.first_leaf as usize * PAGE_BYTES);
         for number in [0, 1] {
@@ -246,7 +246,7 @@ pub struct LeafPage<'a> {
     /// Offset in the buffer of the next entry's element header.
     next_head: usize,
     end: usize,
-    /// Number of entries that the leaf still has to get.
+    /// Number of the leaf's planned entries that are not written yet.
     missing: usize,
 }
 

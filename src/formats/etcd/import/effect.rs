@@ -33,7 +33,7 @@ impl Effect {
         Self { command: Some(command), ..Self::default() }
     }
 
-    /// Encodes the entry's effect as a batch of Urd's log. `previous` is the index of the entry before it.
+    /// Encodes the effect of one entry of etcd's log as the data of an entry of Urd's. `previous` is the preceding index.
     pub(super) fn into_batch(mut self, previous: u64) -> Bytes {
         if let Some(Command::LeaseCheckpoints(request)) = &mut self.command {
             request.as_of = previous;
@@ -46,7 +46,7 @@ impl Effect {
     }
 }
 
-/// Decides which added learners count. etcd rejects those beyond `--max-learners` at apply time, which its log does not show.
+/// Decides which learner additions in etcd's log took effect: etcd logs those beyond `--max-learners` too, and then rejects them.
 #[derive(Clone, Debug)]
 pub(super) struct LearnerLimit {
     /// `--max-learners`. It applies only to entries after the database's consistent index.

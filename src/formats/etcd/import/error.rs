@@ -18,7 +18,7 @@ pub enum Error {
     /// The database is not readable, or a running etcd uses it.
     #[error("{}: {source}", path.display())]
     Database { path: PathBuf, source: etcd::Error },
-    /// The log is not readable.
+    /// etcd's write-ahead log cannot be read.
     #[error(transparent)]
     Log(#[from] wal::Error),
     /// There is no log where etcd has it by default.
@@ -30,14 +30,14 @@ pub enum Error {
     /// A `.snap` file is not readable.
     #[error(transparent)]
     Snapshot(#[from] snap::Error),
-    /// The log begins after the entry that is needed first.
+    /// etcd's write-ahead log begins at index `first`, and no intact `.snap` file covers the entries before it.
     #[error(
         "the log begins with entry {first}, and there is no sound .snap file that it follows{}: v2's keys are lost. Copy the \
          directory of another member",
         damaged.as_ref().map_or(String::new(), |error| format!(" ({error})"))
     )]
     NoSnapshot { first: u64, damaged: Option<snap::Error> },
-    /// The database ends before the snapshot that the log follows.
+    /// Entries are missing: etcd's database has applied up to index `found`, but its write-ahead log begins after `expected`.
     #[error(
         "{}: the database ends with entry {found}, and the log begins after entry {expected}: they do not belong together",
         path.display()
@@ -56,7 +56,7 @@ pub enum Error {
     /// v2's keys are not readable.
     #[error(transparent)]
     V2(v2::Malformed),
-    /// An entry is not readable.
+    /// The raft entry at `index` in etcd's write-ahead log is invalid or missing.
     #[error("entry {index} of the log: {reason}")]
     Entry { index: u64, reason: String },
 }
@@ -66,7 +66,7 @@ impl Error {
         Self::Database { path: path.to_owned(), source }
     }
 
-    /// Whether the files are damaged, and not just inaccessible.
+    /// Whether this error means that etcd's files are damaged, rather than missing, inaccessible or the wrong ones.
     pub fn is_damage(&self) -> bool {
         match self {
             Self::NoMember(_)

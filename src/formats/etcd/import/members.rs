@@ -13,7 +13,7 @@ use crate::etcd::wal::message::ConfChange;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    /// The members, by id.
+    /// The members of the imported etcd cluster, by id.
     pub members: BTreeMap<u64, Member>,
     /// Ids of removed members. Later configuration changes that name them are ignored.
     pub removed: BTreeSet<u64>,
@@ -29,7 +29,7 @@ struct Context {
 }
 
 impl Members {
-    /// Reads a member's record from etcd's v2 store. `path` is the node's path below `/0`.
+    /// Updates the members from a node of etcd's v2 store. `path` is relative to `/0`, where etcd keeps its cluster data.
     pub fn read(&mut self, path: &str, node: &Node) -> Result<(), serde_json::Error> {
         let id = |digits| u64::from_str_radix(digits, 16).ok();
         if let Some(id) = path.strip_prefix("/removed_members/").and_then(id) {

@@ -20,10 +20,10 @@ use crate::etcd::wal::message::{Entry, HardState, Position};
 
 const MISSING: &str = "it is committed, and missing";
 
-/// The result of an import, besides the data.
+/// Summary of the replay of etcd's log: the cluster's members, the number of applied entries, and the last entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// The members as of the last entry, by id.
+    /// The etcd cluster's members after the last replayed log entry, by id.
     pub members: BTreeMap<u64, Member>,
     /// Number of log entries after the database's consistent index that were applied to v3's data.
     pub entries: u64,
@@ -39,7 +39,7 @@ pub struct Replay<'a> {
     pub snapshot: Option<Snapshot>,
     /// The index after which the log's entries are applied to v2's store.
     pub begin: u64,
-    /// The last entry in the database.
+    /// Index of the last raft entry that etcd has applied to its bbolt database.
     pub consistent_index: u64,
     /// The members in the database. Empty if the membership can be rebuilt from the `.snap` file or the log.
     pub known_members: Vec<Member>,
@@ -61,7 +61,7 @@ pub(super) struct Resumption {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Continuation {
     pub state: HardState,
-    /// The entries after the store's last one, each as a batch of Urd's log.
+    /// The entries of etcd's log that were not applied to the store, converted to Urd's format, each with its index and term.
     pub tail: Vec<(Position, Bytes)>,
 }
 
@@ -78,8 +78,8 @@ impl<'a> Replay<'a> {
         Ok(Report { members: import.decoder.members.members, entries: import.entries, last })
     }
 
-    /// Like [`Replay::apply`], but applies only the entries that are known to be committed, and translates the others. The store
-    /// gets etcd's members and the position of its last entry.
+    /// Applies the entries of etcd's log that are known to be committed to `store`, and returns the others in Urd's format. The
+    /// store also gets etcd's members, and the index and term of the last applied entry.
     pub(super) fn resume(
         self,
         store: &mut Store,
@@ -88,7 +88,7 @@ impl<'a> Replay<'a> {
     ) -> Result<Continuation, Error> {
         let entries = self.entries()?;
         let (state, _) = self.end()?;
-        // Leave the trailing empty entries of elections in the log, so that a member that lacks only them needs no snapshot.
+        // Do not apply trailing empty entries of new leaders: kept in the raft log, they can reach a follower without a snapshot.
         let applied =
             entries.iter().rposition(|it| it.index <= state.commit && !it.data.is_empty());
         let (committed, tail) = entries.split_at(applied.map_or(0, |at| at + 1));
@@ -111,7 +111,7 @@ impl<'a> Replay<'a> {
         Ok(Continuation { state, tail: tail.collect::<Result<_, Error>>()? })
     }
 
-    /// The hard state with which the member would start, and the position of its last entry.
+    /// The raft hard state with which the etcd member would restart, and the index and term of its last log entry.
     pub(super) fn end(&self) -> Result<(HardState, Position), Error> {
         let commit = self.log.state.commit.max(self.consistent_index).max(self.begin);
         let invalid = |index, reason: &str| Error::Entry { index, reason: reason.to_owned() };

@@ -124,7 +124,7 @@ pub enum EntryContent {
 }
 
 impl EntryContent {
-    /// Decodes an entry. Without `hashing`, requests of the v3 API are skipped.
+    /// Decodes an entry of etcd's raft log. Skips v3 requests if `hashing`, which their passwords need, is `None`.
     pub fn decode(data: Bytes, hashing: Option<&Hashing<'_>>) -> Result<Self, String> {
         if let Some(request) = EtcdV2Request::decode_entry(data.clone()) {
             return Ok(Self::V2(request));
@@ -188,7 +188,7 @@ impl Internal {
         });
         let lease = lease.or(self.lease_revoke.map(Command::LeaseRevoke));
         let lease = lease.or(self.lease_checkpoint.map(|request| {
-            // The checkpoints' `as_of` stays 0 until `Effect::into_batch` sets it to the previous entry's index.
+            // etcd's lease checkpoints have no `as_of` index. `Effect::into_batch` later sets it to that of the previous entry.
             let checkpoints = request.checkpoints;
             Command::LeaseCheckpoints(LeaseCheckpoints { as_of: 0, checkpoints })
         }));
@@ -222,7 +222,7 @@ impl Internal {
     }
 }
 
-/// How the passwords of an entry become hashes.
+/// The inputs for hashing the plain passwords in an entry of etcd's log.
 pub struct Hashing<'a> {
     /// A salt that depends only on the cluster and the entry, so that all members compute the same password hashes.
     pub salt: &'a [u8],

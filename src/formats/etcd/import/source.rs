@@ -20,14 +20,14 @@ use crate::etcd::wal::{self, Log};
 /// The first version of etcd without the v2 API. Its log need not reach back to a `.snap` file.
 const FIRST_WITHOUT_V2: (u64, u64) = (3, 6);
 
-/// A member's files, opened and checked against each other.
+/// The database, log and `.snap` file of a stopped etcd member, opened and checked against each other.
 pub struct Source {
     pub database: Database,
     /// The path of the database file.
     pub path: PathBuf,
     pub log: Log,
     snapshot: Option<Snapshot>,
-    /// The last entry in the database.
+    /// Index of the last raft entry that etcd has applied to its database.
     consistent_index: u64,
     /// The index after which the log's entries are applied to v2's store.
     begin: u64,
@@ -93,7 +93,7 @@ impl Source {
         }
         let path = folder.join(format!("{expected:016x}.snap.db"));
         if !path.exists() {
-            // A lagging database is an error, unless it has no index at all: then the cluster has only had v2 keys.
+            // A database older than the `.snap` file is an error, unless its index is 0: then the cluster has only had v2 keys.
             let path = self.path.clone();
             return if found == 0 { Ok(()) } else { Err(Error::Lags { path, found, expected }) };
         }
@@ -133,7 +133,8 @@ impl Source {
         Ok(continuation)
     }
 
-    /// Refuses a database and a log without a common member. The log's members are its owner and those that `is_in_log` accepts.
+    /// Fails if etcd's database and log are of different clusters, which shows in their having no member in common. The log's
+    /// members are the one that wrote it and those that `is_in_log` accepts.
     fn check_members(&self, is_in_log: impl Fn(u64) -> bool) -> Result<(), Error> {
         // Skip the check for a database that has applied nothing of the log: a restore by etcd 3.4 leaves former members in it.
         if self.consistent_index <= self.begin && !self.is_log_cut() {

@@ -5,11 +5,11 @@ use std::fmt;
 use urd_base::rfc3339::Time;
 use urd_store::v2::{Node, Path};
 
-/// The directory with members and the cluster version.
+/// The directory of etcd's v2 store that holds the members and the cluster version.
 pub const CLUSTER: &str = "/0";
-/// The directory with clients' nodes.
+/// The directory of etcd's v2 store that holds the keys of clients.
 pub(super) const CLIENTS: &str = "/1";
-/// The directory with users and roles.
+/// The directory of etcd's v2 store that holds users and roles.
 pub(super) const AUTH: &str = "/2";
 
 /// `ExpireTime` of a node that never expires: Go's zero time.
@@ -29,7 +29,7 @@ impl Malformed {
 /// Whether an event only refreshed a node's TTL.
 pub type IsRefresh = bool;
 
-/// The kind of a node in etcd's store.
+/// Whether a node of etcd's v2 store holds v2 data or cluster metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Space {
     /// A client's key, a user or a role, with its path in Urd's store.

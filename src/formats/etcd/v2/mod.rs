@@ -31,7 +31,7 @@ pub use self::fields::{CLUSTER, IsRefresh, Malformed, Space};
 /// The v2 store in a `.snap` file.
 pub struct Contents<'a> {
     pub index: u64,
-    /// The newest events, without a gap up to `index`. `None` means a change of members or of the cluster version.
+    /// The newest v2 events, one for each v2 index up to `index`. `None` for a change of members or of the cluster version.
     pub events: Vec<Option<(Event, IsRefresh)>>,
     pub counts: Counts,
     pub root: nodes::Stored<'a>,

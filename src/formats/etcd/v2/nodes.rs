@@ -10,7 +10,7 @@ use urd_store::v2::Node;
 
 use super::fields::{Malformed, expiration, node};
 
-/// A node with its contents. Paths and values stay in the JSON, so that a large store needs little memory.
+/// A key or directory in the JSON of etcd's v2 store. Paths and values borrow from the JSON text, to save memory.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Stored<'a> {

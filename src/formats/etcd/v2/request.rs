@@ -45,10 +45,10 @@ pub struct EtcdV2Request {
     pub refresh: Option<bool>,
 }
 
-/// The effect of a request.
+/// The effect that a v2 request in etcd's log has when it is applied.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
-    /// A request of a client, or about users and roles.
+    /// A change of v2's keys, users or roles.
     Store(V2Request),
     /// Removes nodes that have expired at this time, in nanoseconds of Unix time.
     Expire(i64),
@@ -56,7 +56,7 @@ pub enum Change {
     Attributes { member: u64, json: bytes::Bytes },
     /// Raises the cluster version.
     ClusterVersion,
-    /// A read or an invalid request. It changes nothing.
+    /// The v2 request changes nothing: it is a read, or invalid.
     None,
 }
 
@@ -68,7 +68,7 @@ impl EtcdV2Request {
         methods.contains(&request.method.as_str()).then_some(request)
     }
 
-    /// The request's effect. Remaining TTLs in events count from `now`; `history` is the number of events to keep.
+    /// Converts the v2 request to its effect. TTLs in its events count from `now`; `history` is the size of v2's event history.
     pub fn change(self, now: i64, history: u64) -> Change {
         if self.method == "SYNC" {
             return Change::Expire(self.time);

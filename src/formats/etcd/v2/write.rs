@@ -10,8 +10,9 @@ use urd_store::v2::{Counts, Ends, Node};
 use super::events::Stored;
 use super::fields::{AUTH, CLIENTS, CLUSTER, NEVER, etcd_path};
 
-/// The store's JSON. `cluster`: the nodes below [`CLUSTER`] with whole paths, each directory before its contents.
-/// `has_keys`: includes clients' nodes, users and roles. Invalid UTF-8 in values is replaced, as in etcd's own files.
+/// Encodes `view` as the JSON of etcd's v2 store. `cluster` has the nodes below [`CLUSTER`] with whole paths, each directory
+/// before its contents. Clients' nodes, users and roles are included only with `has_keys`. Invalid UTF-8 in values is replaced,
+/// as in etcd's own files.
 pub fn store(view: &View, cluster: &[Node], has_keys: bool) -> Vec<u8> {
     let mut nodes = Nodes { json: br#"{"Root":"#.to_vec(), open: Vec::new() };
     let directory = |key: &str| Node { key: key.to_owned(), dir: true, ..Node::default() };

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-/// A record of the log.
+/// A record in etcd's write-ahead log (`walpb.Record`): its type, checksum and payload.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Record {
     #[prost(uint64, required, tag = "1")]
@@ -58,7 +58,7 @@ pub struct Position {
     pub term: u64,
 }
 
-/// Raft's configuration.
+/// The ids of a raft group's voters and learners, as etcd stores them (`raftpb.ConfState`).
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ConfState {
     #[prost(uint64, repeated, packed = "false", tag = "1")]
@@ -80,12 +80,12 @@ pub struct Owner {
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ConfChange {
-    /// `ADD`, `REMOVE`, `UPDATE` or `ADD_LEARNER`.
+    /// The type of the membership change: `ADD`, `REMOVE`, `UPDATE` or `ADD_LEARNER`.
     #[prost(uint64, required, tag = "2")]
     pub kind: u64,
     #[prost(uint64, required, tag = "3")]
     pub member: u64,
-    /// The added or updated member as JSON. A removal has none.
+    /// The member that this membership change adds or updates, as JSON. Empty for a removal.
     #[prost(bytes = "bytes", required, tag = "4")]
     pub context: Bytes,
 }

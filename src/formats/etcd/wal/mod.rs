@@ -37,7 +37,7 @@ const STATE: u64 = 3;
 const CHECKSUM: u64 = 4;
 const SNAPSHOT: u64 = 5;
 
-/// Length of the head before a record.
+/// Size of the head before each WAL record, which holds the lengths of the record and of its padding.
 const HEAD_BYTES: usize = 8;
 /// Bit position of the byte in a record's head that has the padding's length.
 const PADDING_SHIFT: u32 = 56;
@@ -54,7 +54,7 @@ const SUFFIX: &str = ".wal";
 pub enum Error {
     #[error(transparent)]
     Io(#[from] Unreadable),
-    /// The directory has no log.
+    /// The directory has no `.wal` files.
     #[error("{}: no log of etcd: there are no files that end in {SUFFIX}", .0.display())]
     Missing(PathBuf),
     #[error(
@@ -64,7 +64,7 @@ pub enum Error {
     /// An invalid record before the end of the log.
     #[error("{file}: damaged at offset {offset}: {reason}")]
     Damaged { file: String, offset: usize, reason: &'static str },
-    /// An entry does not follow the one before it.
+    /// The log has a gap: a raft entry has the index `found` where `expected` should follow.
     #[error("the log is not complete: entry {found} comes where entry {expected} should")]
     Entry { expected: u64, found: u64 },
 }
@@ -205,7 +205,7 @@ impl Log {
         Ok(())
     }
 
-    /// Decodes a record and adds it to the log. Returns false for a record of an unknown kind, or of another owner.
+    /// Decodes a WAL record and adds it to the log. Returns false for an unknown kind, or metadata of another member or cluster.
     fn add(&mut self, kind: u64, data: Bytes) -> Result<bool, DecodeError> {
         match kind {
             OWNER => {
@@ -221,7 +221,7 @@ impl Log {
     }
 }
 
-/// The number in a log file's name; `None` for other files.
+/// Parses the sequence number from a file name of the form `NUMBER-INDEX.wal`. `None` for other names.
 fn number(path: &str) -> Option<u64> {
     let name = path.rsplit('/').next()?.strip_suffix(SUFFIX)?;
     let (number, index) = name.split_once('-')?;

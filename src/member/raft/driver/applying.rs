@@ -41,13 +41,13 @@ pub(crate) struct ApplyQueue {
     has_changed_members: bool,
     /// The last entry that may be applied; see [`ApplyQueue::set_limit`].
     limit: Index,
-    /// Units of work that this pass may still spend on entries; see [`ApplyQueue::set_work`].
+    /// Remaining budget for applying entries in this pass of the member's loop, in units of about one copied byte.
     work: usize,
     /// Units of work that the current pass has spent on applying entries.
     spent: usize,
     turn: usize,
-    /// Term and index of the log's last entry at the start. Tokens from before the start are not valid any more, so logins
-    /// up to this entry are not reported.
+    /// Term and index of the log's last entry when this member started. A restart invalidates auth tokens, so replaying the
+    /// logins up to this entry must not report them again.
     last_at_start: (u64, u64),
 }
 
@@ -74,7 +74,7 @@ impl ApplyQueue {
         (self.bytes, self.first) = (0, None);
     }
 
-    /// The most work that this pass may do before it checks the clock again.
+    /// The budget for applying entries until the member next checks the clock, in units of about one copied byte.
     fn turn_max(&self) -> usize {
         self.spent.saturating_mul(TURN_GROWTH).max(FIRST_TURN).min(self.work)
     }
@@ -101,8 +101,7 @@ impl ApplyQueue {
         self.limit = limit;
     }
 
-    /// Sets how much [work](urd_base::limits::APPLY_WORK_PER_PASS) may be spent on entries until the next call. At first there is
-    /// no limit.
+    /// Sets the [work budget](urd_base::limits::APPLY_WORK_PER_PASS) for applying entries until the next call. Default: no limit.
     pub(crate) fn set_work(&mut self, work: usize) {
         (self.work, self.spent) = (work, 0);
         self.grant_turn();
@@ -181,7 +180,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             && self.changes.may_apply(index, self.writer.durable())
     }
 
-    /// Applies queued entries.
+    /// Applies queued committed entries to the store while the work budget lasts, and reports the applied index to raft-rs.
     pub(super) fn apply(&mut self, output: &mut Output<P, R>) -> Result<(), Fatal> {
         while self.queue.has_turn()
             && self.has_entry_to_apply()
@@ -222,7 +221,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         let store = self.state.store();
         output.lease_changes.extend_from_slice(store.lease_changes());
-        // Skip auth changes from before the start. Terms are compared first: a new leader may have replaced the last entries.
+        // Do not report auth changes that are replayed after a restart. Terms are compared first: a new leader may have replaced
+        // the log's last entries.
         if (entry.term, entry.index) > self.queue.last_at_start {
             output.auth_changes.extend_from_slice(store.auth_changes());
         }

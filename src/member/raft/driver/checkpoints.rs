@@ -7,7 +7,7 @@ use urd_wal::disk::Disk;
 
 use super::Driver;
 
-/// Size of a part of the log.
+/// Number and total size of a range of raft log entries.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogSize {
     pub entries: u64,
@@ -22,7 +22,7 @@ impl LogSize {
     }
 }
 
-/// The log after the newest checkpoint.
+/// Tracks the first index and the size of the raft log after the store's newest checkpoint.
 pub(super) struct LogSinceCheckpoint {
     /// Index of the first entry after the checkpoint.
     first: u64,
@@ -42,7 +42,7 @@ impl LogSinceCheckpoint {
         // Trim no further than the log's end: the log may lack the last applied entries, if a quorum of others has them.
         let end = index.0.min(log.last_index()) + 1;
         let former = std::mem::replace(&mut self.first, end);
-        // Entries for the archive are kept back to the previous checkpoint at most, so a stuck archive cannot fill the disk.
+        // Trim up to the previous checkpoint even if the archive needs older entries, so a stuck archive cannot fill the disk.
         log.trim_prefix(needed.map_or(end, |needed| needed.0.max(former).min(end)));
     }
 }
@@ -69,7 +69,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Some(job)
     }
 
-    /// Takes the result of a job. After a checkpoint that found no space, a later one may succeed.
+    /// Completes a background job of the storage engine, and trims the log after a checkpoint. If a checkpoint has found the disk
+    /// full, a later one may succeed.
     ///
     /// # Errors
     /// The job has failed, was canceled or found no space ([`Engine::finish`](urd_engine::Engine::finish)).

@@ -9,7 +9,7 @@ use super::super::window::Window;
 /// Draws the election timeouts. raft-rs would use a random generator without a seed, and tests could not be repeated.
 pub(super) struct ElectionTimeout {
     random: SplitMix64,
-    /// The term and role for which `ticks` was drawn, and whether the disk was slow.
+    /// The term, the raft role and whether the disk was slow, as of the last draw of the election timeout.
     role: (u64, StateRole, bool),
     ticks: usize,
     /// Whether this member has `--leader-priority` 0, and so lets others campaign first.

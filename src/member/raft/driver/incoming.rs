@@ -44,7 +44,7 @@ pub(super) fn check_history(message: &Message, node: &Node) -> Result<(), Fatal>
     }
 }
 
-/// Whether `message` must be dropped, because no correct member sends it or it comes too early for raft-rs.
+/// Whether `message` must be dropped: no correct member sends it, or raft-rs cannot safely handle it in its current state.
 pub(super) fn must_ignore(
     message: &Message,
     node: &Node,
@@ -75,7 +75,8 @@ pub(super) fn must_ignore(
         MsgRequestPreVoteResponse | MsgRequestVoteResponse => node.must_not_campaign(applied),
         // Ignore a proposal that was forwarded for another term (in `log_term`): its sender may have proposed it again.
         MsgPropose => message.log_term != 0 && message.log_term != raft.term,
-        // Ignore the order to campaign if raft-rs would panic. A leader is checked too: a later term first makes it a follower.
+        // Do not campaign while raft-rs' applied index lags, or as a sole voter with entries that are not durable: raft-rs would
+        // panic. This holds for a leader too, since a message of a later term first makes it a follower.
         MsgTimeoutNow => node.must_not_campaign(applied) || node.would_win_undurable(),
         _ => false,
     }

@@ -49,7 +49,7 @@ impl Node {
         Index(self.raw.raft.raft_log.committed)
     }
 
-    /// Index of the last entry.
+    /// Index of the last entry in this member's raft log, committed or not.
     pub fn last_index(&self) -> Index {
         Index(self.raw.raft.raft_log.last_index())
     }
@@ -77,7 +77,7 @@ impl Node {
         self.raw.raft.has_pending_conf()
     }
 
-    /// Whether this member was removed, but stays in the group until others know.
+    /// Whether this member has applied its own removal, but still runs raft until other members know of the removal.
     pub(crate) fn is_leaving(&self) -> bool {
         matches!(self.stage, Stage::Removed(_))
     }
@@ -152,7 +152,7 @@ impl Node {
         self.raw.raft.state != StateRole::Leader || self.raw.raft.commit_to_current_term()
     }
 
-    /// The voter with the longest log among the other voters that `may` accepts. On a tie, prefers one that responded lately.
+    /// Among the other voters that pass the filter `may`, the one with the highest match index. Recent activity breaks a tie.
     pub(super) fn longest_log(&self, may: impl Fn(u64, &Progress) -> bool) -> Option<MemberId> {
         let others = self.other_voters().filter(|(id, progress)| may(*id, progress));
         others
@@ -207,7 +207,7 @@ impl Node {
         }
     }
 
-    /// Stops using raft-rs. A leader asks another voter to campaign at once. Returns the messages to send.
+    /// Stops raft after this member's removal. A leader asks another voter to campaign at once. Returns the messages to send.
     pub(super) fn leave(&mut self) -> Vec<Message> {
         self.stage = Stage::Stopped;
         if self.raw.raft.state == StateRole::Leader

@@ -28,8 +28,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             return Err((Unavailable::NoLeader, proposal));
         }
         let (now, term) = (self.clock.now, self.node.raw.raft.term);
-        // A bound proposal can only be appended in the current term, so it is safe to repeat later. A leader's own proposals are
-        // bound; forwarded ones only if the cluster version makes the leader check their term.
+        // `is_bound`: only this term's leader can append the proposal, so it is safe to repeat if a new term lacks it. That holds
+        // for a leader's own proposals, and for forwarded ones if the cluster version makes leaders check the term.
         let is_bound = self.node.raw.raft.state == StateRole::Leader
             || self.members().version().has(Feature::BoundProposals);
         self.pending.insert(id, (now, term), is_bound, proposal);
@@ -41,15 +41,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.pending.len()
     }
 
-    /// Registers a membership change, a batch of one command, and returns its context. The leader proposes it with
-    /// [`Driver::propose_change`]. `proposal` is returned as for [`Driver::propose`].
+    /// Registers a membership change, a batch of one command, as pending. Returns the raft entry context that the leader passes
+    /// to [`Driver::propose_change`]. `proposal` is returned later, as for [`Driver::propose`].
     pub fn register_change(&mut self, batch: &[u8], proposal: P) -> Bytes {
         let id = self.pending.next_id();
         self.pending.insert(id, (self.clock.now, self.node.raw.raft.term), false, proposal);
         [&id.to_bytes(), batch].concat().into()
     }
 
-    /// Removes a registered change that will not be proposed.
+    /// Removes a pending membership change that will not be proposed. Returns the `proposal` that it was registered with.
     pub fn unregister_change(&mut self, context: &[u8]) -> Option<P> {
         self.pending.take(context)
     }

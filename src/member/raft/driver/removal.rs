@@ -34,8 +34,8 @@ impl Removal {
         self.reported_commit = self.reported_commit.max(Index(commit));
     }
 
-    /// Whether this member was removed and enough others know: a majority of the other voters if it leads, otherwise one of
-    /// them, which informs the rest. Before that, they may need its vote.
+    /// Whether this member was removed and may stop. Its vote may be needed until other voters know that the removal is
+    /// committed: a majority of them if this member leads, otherwise one, which informs the rest.
     pub(super) fn may_leave(&self, node: &Node) -> bool {
         let Stage::Removed(index) = node.stage else { return false };
         if node.raw.raft.state != StateRole::Leader {
@@ -48,8 +48,8 @@ impl Removal {
     /// Transfers leadership before the removal of this leader is proposed. False if it should propose the removal itself.
     pub(super) fn transfers_first(&mut self, node: &mut Node, disks: &Disks) -> bool {
         let others = node.other_voters().count();
-        // A leader tries the transfer once in a term, in case no other member can lead, and then proposes its own removal. With
-        // two voters it keeps trying: after it has left, no member could inform the remaining one of the removal.
+        // Try to transfer leadership only once a term, since maybe no other member can lead, and then propose the removal. With
+        // two voters keep trying: after this leader has left, no member could inform the remaining voter of the removal.
         if others == 0 || others > 1 && self.transferred_in == node.term() {
             return false;
         }

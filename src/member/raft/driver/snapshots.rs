@@ -53,7 +53,7 @@ impl Retention {
         self.catching_up.clear();
     }
 
-    /// Adds messages to the output. A `MsgSnapshot` goes to `output.snapshots`, together with the view to send.
+    /// Adds raft's outgoing `messages` to `output`. A `MsgSnapshot` goes to `output.snapshots`, with the store's view to send.
     pub(super) fn sort_messages<P, R>(
         &mut self,
         messages: Vec<Message>,
@@ -113,8 +113,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
     }
 
-    /// The published view as a snapshot for a [repair](crate::repair). `reject` in its message keeps raft from taking the
-    /// sender for a leader.
+    /// Returns a `MsgSnapshot` and the published view, for the [repair](crate::repair) of member `to`. The message has `reject`
+    /// set, so that the receiver does not take the sender for a leader.
     pub(crate) fn announce_repair(&mut self, to: MemberId) -> (Message, View) {
         let (view, raft) = (self.published().clone(), &mut self.node.raw.raft);
         let (from, term) = (raft.id, raft.term);
@@ -140,8 +140,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.node.raw.mut_store().shrink(applied, 0, 0);
     }
 
-    /// Replaces the store by the snapshot that `message` has announced, which is durable in the checkpoint file. No write,
-    /// checkpoint or entry may be in progress.
+    /// Switches to `store`, opened from the durable snapshot that `message` has announced, and restarts the log after it. No log
+    /// write or engine job may be in progress, and no entry may be partly applied.
     pub fn install_snapshot(&mut self, message: Message, store: Store) -> Result<(), Fatal> {
         assert!(self.writer.is_idle(), "invariant: no write to the log is in flight");
         assert!(!self.store().is_applying(), "invariant: no entry is applied in part");

@@ -16,7 +16,7 @@ use super::node::Node;
 /// After this many raft ticks without a write, a disk's count of ticks with an overdue write falls by one.
 const IDLE_TICKS: u32 = 10;
 
-/// The speed of a disk since the last tick.
+/// Whether a disk's log writes were overdue, timely or absent during one raft tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tick {
     Late,
@@ -36,7 +36,7 @@ struct Speed {
 }
 
 impl Speed {
-    /// Counts one tick. `timeout` is the election timeout in ticks. Returns whether `is_slow` has changed.
+    /// Records whether the disk wrote in time in a tick. True if `is_slow` changed. `timeout` is the election timeout in ticks.
     fn record(&mut self, tick: Tick, timeout: u32) -> bool {
         match tick {
             Tick::Late => {
@@ -67,7 +67,7 @@ impl Speed {
     }
 }
 
-/// A follower's disk, as the leader sees it.
+/// The leader's estimate of a follower's disk speed, from how promptly the follower acknowledges entries.
 #[derive(Clone, Copy, Debug, Default)]
 struct Follower {
     matched: u64,
@@ -82,13 +82,13 @@ pub(super) struct Speeds {
     /// The disk speed of each follower in the current term. Empty unless this member leads.
     followers: BTreeMap<u64, Follower>,
     term: Term,
-    /// Members without a connection. Their missing acknowledgements do not count as a slow disk.
+    /// Peers that this member has no connection to. As leader, it does not blame their missing acknowledgements on slow disks.
     pub(super) unconnected: Vec<MemberId>,
     /// The log's last index at the previous tick.
     last_index: u64,
     /// Members with slow disks. A follower judges only its own disk, and the leader those of all members.
     pub(super) slow: Arc<[MemberId]>,
-    /// When this member last transferred leadership because of its disk: the term and the tick.
+    /// The term and the raft tick at which this member last began a leadership transfer because its disk was slow or stalled.
     left: Option<(Term, u64)>,
     /// How often this member has transferred leadership because of its disk.
     pub(super) transfers: u64,
@@ -164,12 +164,12 @@ impl Speeds {
         has_changed
     }
 
-    /// Whether the leader has no recent overdue acknowledgement of `member` on record. True for a member that it has not seen.
+    /// Whether the follower `member` has lately acknowledged entries without delay. Also true if it was never measured.
     pub(super) fn is_in_time(&self, member: u64) -> bool {
         self.followers.get(&member).is_none_or(|it| it.speed.late == 0)
     }
 
-    /// Transfers leadership to a voter whose disk works, if this leader's disk is slow without being stuck.
+    /// If this leader's log writes are persistently late, transfers leadership to an active voter whose writes are in time.
     pub(super) fn leave_a_slow_disk(&mut self, node: &mut Node, now: u64) {
         let timeout = u32::try_from(node.raw.raft.election_timeout()).unwrap_or(u32::MAX / 4);
         if !self.own.is_late(timeout) || node.is_transferring() || !self.may_leave_disk(node, now) {
@@ -183,8 +183,8 @@ impl Speeds {
         }
     }
 
-    /// Whether the last transfer because of the disk was ten election timeouts ago, or has failed. The pause keeps leadership
-    /// from flapping between members whose disks are slow in turn.
+    /// Whether a slow disk may cause another leadership transfer: the last one has failed, or was ten election timeouts ago. The
+    /// pause keeps leadership from flapping between members whose disks are slow in turn.
     fn may_leave_disk(&self, node: &Node, now: u64) -> bool {
         let pause = 10 * node.raw.raft.election_timeout() as u64;
         self.left.is_none_or(|(term, tick)| term == node.term() || now >= tick + pause)

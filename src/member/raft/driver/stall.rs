@@ -32,26 +32,26 @@ pub struct Disks {
     pub(super) speeds: Speeds,
 }
 
-/// The oldest write in flight at the last tick.
+/// The oldest WAL write that was in flight at the last raft tick, tracked to detect a stuck disk.
 #[derive(Clone, Copy, Debug, Default)]
 struct OldestWrite {
     write: WriteNumber,
-    /// Number of whole ticks that the write has been in flight.
+    /// Number of whole raft ticks for which the oldest unfinished WAL write has been in flight.
     ticks: u64,
-    /// The log's last index when the write had been in flight for half an election timeout.
+    /// The log's last index when a WAL write had been in flight for half an election timeout. `None` until then.
     stuck_at: Option<Index>,
     /// Whether the last tick found a voter with a working disk to which leadership could be transferred.
     had_successor: bool,
 }
 
 impl Disks {
-    /// Whether new entries should be proposed without waiting for the oldest write, because it takes so long. Their
-    /// acknowledgements show which other disks work.
+    /// Whether a WAL write has been in flight for half an election timeout. New entries are then proposed without waiting for it,
+    /// since their acknowledgements show which followers' disks work.
     pub(crate) fn is_stuck(&self) -> bool {
         self.oldest_write.stuck_at.is_some()
     }
 
-    /// Number of whole ticks that the oldest write in flight has taken.
+    /// Number of whole raft ticks for which the oldest unfinished WAL write has been in flight.
     pub fn write_ticks(&self) -> u32 {
         u32::try_from(self.oldest_write.ticks).unwrap_or(u32::MAX)
     }
@@ -85,7 +85,7 @@ impl Disks {
         best.map(|(id, _)| id).filter(|_| node.raw.raft.state == StateRole::Leader)
     }
 
-    /// Ticks raft-rs, unless the disk stalls.
+    /// Ticks raft-rs, unless a WAL write stalls: then a leader only sends heartbeats, or transfers leadership if that helps.
     pub(super) fn tick(&mut self, node: &mut Node, writer: &LogWriter<impl Disk>, clock: &Clock) {
         self.observe_oldest_write(node, writer);
         let stalls = (1..clock.request_timeout).contains(&self.oldest_write.ticks);
@@ -114,9 +114,9 @@ impl Disks {
         }
     }
 
-    /// Transfers leadership if the disk is stuck: this leader cannot serve, although its heartbeats continue. A successor
-    /// with a working disk must be there at two ticks in a row, because after a stall of a shared disk, the writes of other
-    /// members may complete just before this one.
+    /// Transfers leadership if this leader's disk is stuck: it cannot serve, although its heartbeats continue. Two ticks in a row
+    /// must find a follower with a working disk, because after a stall of a shared disk, a follower's write may complete just
+    /// before the leader's.
     fn leave_a_stuck_disk(&mut self, node: &mut Node, now: u64) {
         let Some(stuck_at) = self.oldest_write.stuck_at else { return };
         if node.raw.raft.state != StateRole::Leader || node.is_transferring() {

@@ -44,7 +44,7 @@ impl AppliedState {
         self.store.force_new_cluster(own);
     }
 
-    /// Applies `entry`, whose requests are in `prepared`, until it ends or `work` is spent.
+    /// Applies `entry`, decoded in `prepared`, to the store. `Pending` if the budget `work` runs out before the entry ends.
     pub(super) fn apply(
         &mut self,
         entry: &Entry,

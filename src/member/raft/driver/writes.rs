@@ -17,7 +17,7 @@ use crate::raft::pending::ProposalId;
 /// Raft ticks without a log write after which a sync marker is written. As long as an election by default: less would
 /// double the writes of clients that put once in a while.
 pub(crate) const SYNC_MARKER_TICKS: u64 = 10;
-/// Upper bound of what the log needs for an entry in addition to its data.
+/// Upper bound of the bytes that a raft entry takes in the write-ahead log in addition to its data.
 const ENTRY_HEAD_BYTES: usize = entry::HEAD_BYTES + ProposalId::BYTES + urd_wal::ENTRY_BYTES;
 
 // The entries of one message must fit in an empty segment. Otherwise the receiver would wait for space forever. A mebibyte
@@ -39,17 +39,17 @@ pub struct LogWriter<D: Disk> {
     newest_tick: u64,
     /// The last write that is durable together with all writes before it.
     durable: WriteNumber,
-    /// The newest hard state, if no write contains it.
+    /// The raft hard state to include in the next log write. `None` if the newest one is already written or in flight.
     unwritten: Option<HardState>,
-    /// Term and vote of the newest hard state.
+    /// `(term, id of the candidate voted for)` in this member's newest raft hard state, durable or not.
     vote: (u64, u64),
 }
 
 /// A `Ready` that is not durable, or a sync marker.
 struct InFlight {
-    /// The write with the `Ready`'s data, or the previous write if the `Ready` has nothing to write.
+    /// The log write to wait for: the one with this raft-rs `Ready`'s data, or the previous one if it has nothing to write.
     write: WriteNumber,
-    /// raft-rs' number of the `Ready`. A sync marker has none.
+    /// The sequence number of the raft-rs `Ready` that waits for this log write. `None` if the write is only a sync marker.
     ready: Option<u64>,
     /// Whether the write contains a new term or vote.
     has_vote: bool,
@@ -58,7 +58,7 @@ struct InFlight {
 }
 
 impl<D: Disk> LogWriter<D> {
-    /// A writer with no write in flight. `hard_state` must be the last hard state in `log`.
+    /// Wraps an opened write-ahead log. `hard_state` must be the last raft hard state in `log`.
     pub(super) fn new(log: Log<D>, hard_state: &HardState) -> Self {
         let (in_flight, newest, durable) = Default::default();
         let vote = (hard_state.term, hard_state.vote);
@@ -118,7 +118,7 @@ impl<D: Disk> LogWriter<D> {
         self.unwritten.is_some()
     }
 
-    /// Begins a write at the tick `now` if there are entries, or if the hard state must be written now.
+    /// Starts a log write of `entries` and any unwritten hard state at raft tick `now`. Without entries, only if `must_write`.
     pub(super) fn append(
         &mut self,
         waiting: Waiting,
@@ -146,7 +146,7 @@ impl<D: Disk> LogWriter<D> {
         Ok(Some(Write { bytes, done: Box::pin(write.done) }))
     }
 
-    /// Begins the write of a sync marker, if the log has been idle for a while.
+    /// After `SYNC_MARKER_TICKS` idle ticks, starts a sync marker: an empty log write that proves the earlier writes durable.
     pub(super) fn write_sync_marker(&mut self, now: u64) -> Option<Write> {
         if now.saturating_sub(self.newest_tick) < SYNC_MARKER_TICKS || !self.is_idle() {
             return None;
@@ -164,7 +164,7 @@ impl<D: Disk> LogWriter<D> {
         (self.newest, self.newest_tick) = (write, now);
     }
 
-    /// Registers a raft-rs `Ready` that becomes durable with the newest log write. `messages` are sent after that write.
+    /// Registers that raft-rs' `Ready` number `ready` waits for the newest log write. `messages` are sent once that is durable.
     pub(super) fn push_ready(&mut self, ready: u64, has_vote: bool, messages: Vec<Message>) {
         debug_assert!(
             self.newest > self.durable,
@@ -174,14 +174,14 @@ impl<D: Disk> LogWriter<D> {
         self.in_flight.push_back(InFlight { write, ready, has_vote, messages });
     }
 
-    /// Sends `message` only once `write`, which is in flight, is durable.
+    /// Holds back a raft message until the log write `write`, which must be in flight, is durable.
     pub(super) fn hold(&mut self, write: WriteNumber, message: Message) {
         let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
         assert!(
             !is_snapshot,
             "invariant: a follower needs a snapshot after a response in this term"
         );
-        // The message must wait for no write after `write`, or newer messages would overtake it.
+        // Never attach the raft message to a log write later than `write`: newer messages would overtake it.
         let awaited = self.in_flight.iter_mut().rfind(|it| it.write <= write);
         awaited.expect("invariant: the write is in flight").messages.push(message);
     }
@@ -240,13 +240,13 @@ impl Barriers {
         vote.max(change.map(|(_, write)| write))
     }
 
-    /// Whether a follower may send `message` before its own writes are durable.
+    /// Whether a follower may send this raft message at once, without waiting for its log writes in flight.
     pub(super) fn lets_pass(self, message: &Message) -> bool {
         is_independent(message, self.vote.is_some()) && self.of(message).is_none()
     }
 }
 
-/// Whether a message does not depend on this member's log. A heartbeat response only depends on the term.
+/// Whether a raft message needs none of this member's log writes in flight. A heartbeat response needs only a durable term.
 fn is_independent(message: &Message, is_vote_in_flight: bool) -> bool {
     match message.get_msg_type() {
         MessageType::MsgPropose | MessageType::MsgReadIndex => true,
@@ -267,7 +267,7 @@ fn reports_commit(message: &Message, index: Index) -> bool {
         | MsgHeartbeatResponse
         | MsgRequestPreVoteResponse
         | MsgRequestVoteResponse => message.commit,
-        // A read index reports a commit, because the receiver's raft-rs treats that index as committed.
+        // A read index response counts as reporting a commit index: the receiver's raft-rs treats its index as committed.
         MsgReadIndexResp => message.index,
         _ => return false,
     };

@@ -50,7 +50,7 @@ impl Topic {
                 .map(|(_, it)| (*it).into())
                 .collect(),
             prev_kv: self.prev_kv,
-            // With fragments, the proxy holds only one copy of a large revision, and can give up on one that is too large.
+            // Request fragmented responses, so that the proxy holds a large revision only once, and can drop an oversized one.
             fragment: true,
             ..WatchCreateRequest::default()
         }
@@ -125,7 +125,7 @@ pub(super) enum State {
     Opening,
     /// The cluster sends the watch's events, under this watch id.
     Open(i64),
-    /// The watch at the cluster is cancelled for now, because all watchers lag and the buffer of events is full.
+    /// The proxy has cancelled its upstream watch for now, because all its watchers lag and its event buffer is full.
     Paused,
 }
 
@@ -172,7 +172,7 @@ impl Feed {
     pub(super) fn has(&self, start: i64) -> bool {
         match (start, self.begin) {
             (0, None) => true,
-            // A watcher of current events joins only a feed that neither replays old events nor begins in the future.
+            // A watcher without a start revision cannot share a watch that replays old events or begins in the future.
             (0, Some(_)) => self.is_confirmed && self.next > self.caught_up_after,
             (start, begin) => begin.is_some_and(|begin| begin <= start),
         }
@@ -183,7 +183,7 @@ impl Feed {
         self.first + self.window.len() as u64
     }
 
-    /// Number of the first batch with events of revision `start` or later.
+    /// Sequence number of the first buffered batch that has events of revision `start` or later.
     pub(super) fn find(&self, start: i64) -> u64 {
         self.first + self.window.partition_point(|batch| batch.next() <= start) as u64
     }

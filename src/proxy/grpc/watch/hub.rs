@@ -32,7 +32,7 @@ use crate::rpc::{Encoded, Status};
 /// The watch id of responses that belong to no watcher, or to all: etcd's `InvalidWatchID`.
 pub(super) const NO_WATCH_ID: i64 = -1;
 
-/// Short responses that may be queued for a stream before it stops accepting requests.
+/// Most responses, such as `created` and `canceled`, queued for a client's watch stream before it stops accepting requests.
 const RESPONSES_MAX: usize = 1024;
 /// Responses of this size are sent in fragments to watchers that accept them, as a member does by default.
 const FRAGMENT_BYTES: usize = 2 << 20;
@@ -109,7 +109,7 @@ pub struct Hub {
     pub(super) topics: BTreeMap<Topic, Vec<usize>>,
     pub(super) upstreams: Slab<Upstream>,
     pub(super) by_identity: BTreeMap<Identity, usize>,
-    /// The newest header of the cluster. Its revision is the newest one that the proxy knows of.
+    /// The newest response header received from the cluster. Its revision is the newest one that the proxy knows of.
     pub(super) header: ResponseHeader,
     pub(super) events_saved: u64,
     pub(super) bytes: usize,
@@ -170,7 +170,7 @@ impl Hub {
         !stream.responses.is_empty() || !stream.ready.is_empty()
     }
 
-    /// Whether too many short responses are queued, so that the stream must not accept more requests.
+    /// Whether a client's watch stream has so many unsent responses that it must not accept more requests.
     pub fn is_full(&self, stream: usize) -> bool {
         self.streams[stream].responses.len() > RESPONSES_MAX
     }
@@ -307,7 +307,7 @@ impl Hub {
         }
     }
 
-    /// Sends the response that a watcher is created, once.
+    /// Queues the `created` response for watcher `key`, unless it was queued before.
     pub(super) fn confirm(&mut self, key: usize) {
         let Watcher { stream, id, is_created, .. } = &mut self.watchers[key];
         if std::mem::replace(is_created, true) {
@@ -332,7 +332,7 @@ impl Hub {
         None
     }
 
-    /// The next events of a watcher.
+    /// Builds the next response with events for watcher `key`, from its shared watch. `None` if it has no events now.
     fn read(&mut self, key: usize) -> Option<Outgoing> {
         loop {
             let Watcher { stream, id, feed: place, next, batch: number, .. } = self.watchers[key];

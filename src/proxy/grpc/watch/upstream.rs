@@ -40,7 +40,7 @@ impl Hub {
         of_upstream.for_each(|(_, stream)| stream.wants_progress = false);
     }
 
-    /// Whether the next watch that the cluster will confirm was interrupted by a broken connection.
+    /// Whether the oldest unanswered create request on a stream to the cluster resumes a watch that was confirmed before.
     pub fn is_restarting(&self, upstream: usize) -> bool {
         let next = self.upstreams[upstream].creating.front().copied().flatten();
         next.is_some_and(|feed| self.feeds[feed].is_confirmed)
@@ -138,7 +138,7 @@ impl Hub {
         for key in keys {
             let watcher = &self.watchers[key];
             if compacted > 0 && watcher.next >= compacted {
-                // This watcher needs no compacted revision, so move it to another shared watch.
+                // A compaction ended the shared watch, but this watcher is past the compacted revisions. Move it to another one.
                 self.detach(key);
                 self.join(key, topic.clone());
                 continue;

@@ -2,13 +2,13 @@
 
 use super::unit::{self, Unit};
 
-/// Maximum number of steps between ticks.
+/// Maximum number of intervals into which ticks divide a linear axis.
 const STEPS_MAX: f64 = 5.0;
 
-/// The lowest value of a logarithmic axis: 10 µs.
+/// The lowest latency that a logarithmic axis shows, in nanoseconds: 10 µs.
 const LOWEST: f64 = 1e4;
 
-/// The vertical axis.
+/// The vertical axis of a chart in the benchmark's report.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Axis {
     pub(super) unit: Unit,
@@ -87,7 +87,7 @@ fn round_above(value: f64) -> f64 {
     above.unwrap_or(power * 10.0)
 }
 
-/// The smallest round step that reaches `highest` within `STEPS_MAX` steps.
+/// The smallest tick spacing (1, 2, 2.5 or 5 times a power of ten) that reaches `highest` within `STEPS_MAX` intervals.
 fn round_step(highest: f64) -> f64 {
     if highest <= 0.0 {
         return 1.0;
@@ -98,7 +98,7 @@ fn round_step(highest: f64) -> f64 {
     steps.into_iter().find(|&round| round >= step * 0.999).unwrap_or(power * 10.0)
 }
 
-/// The horizontal axis.
+/// The horizontal axis of a chart in the benchmark's report: time or percentiles.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Across {
     /// A time axis from the start of the run to the given number of seconds.

@@ -8,21 +8,20 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use urd_tools::report::{Report, latency_histogram};
 
-/// The tag before the JSON of the runs in a page. `END` follows the JSON.
+/// The opening tag of the benchmark results that an HTML report embeds as JSON. `END` is the closing tag.
 pub(super) const BEGIN: &str = "<script type=\"application/json\" id=\"runs\">";
 pub(super) const END: &str = "</script>";
 
 /// Number of points of a latency [`Curve`] per nine of the percentile, such as from p99 to p99.9.
 pub(super) const POINTS_PER_NINE: usize = 40;
-/// The last percentile of a curve is 99.999.
+/// Most nines in the highest percentile of a latency curve: 5 means p99.999.
 const NINES_MAX: usize = 5;
 
 /// Maximum number of different error texts on a page. The other errors are counted together.
 const ERRORS_MAX: usize = 20;
 const ERROR_CHARACTERS_MAX: usize = 300;
 
-/// Latencies in nanoseconds at percentiles with more and more nines: point `n` is that of `1 - 10^(-n /
-/// POINTS_PER_NINE)`.
+/// Latencies in nanoseconds on a logarithmic percentile axis: element `n` is the quantile `1 - 10^(-n / POINTS_PER_NINE)`.
 pub(super) type Curve = Vec<u64>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -31,7 +30,7 @@ pub(super) struct Run {
     /// The run's name: the file name of its HTML report, without the extension.
     pub(super) name: String,
     pub(super) setup: Setup,
-    /// The report, without its histograms and `over_time`.
+    /// The benchmark run's results, with the histograms and the field `over_time` left out.
     pub(super) report: Report,
     pub(super) curve: Curve,
     /// The latency curve of each kind of request, in the order of `report.kinds`.
@@ -84,7 +83,7 @@ impl Run {
         Some(seconds * 1e6 / self.report.requests as f64)
     }
 
-    /// The highest memory of all servers together.
+    /// The peak during the run of all servers' summed memory use, in bytes. `None` if it was not measured.
     pub(super) fn server_memory(&self) -> Option<u64> {
         let intervals = 0..self.timeline.rate.len();
         let sum = |nth: usize| {

@@ -19,7 +19,7 @@ const TIMEOUTS: Timeouts =
 #[serde(default)]
 pub(crate) struct Member {
     pub(crate) endpoint: String,
-    /// Program and version, if they are known.
+    /// The name and version of the server's software, if its metrics show them.
     pub(crate) program: String,
     /// The first error of reading the server's `/metrics`, if no read succeeded.
     pub(crate) error: Option<String>,
@@ -27,17 +27,17 @@ pub(crate) struct Member {
     pub(crate) cpu_seconds: Option<f64>,
     /// CPU cores in use in each interval of the timeline. `None` while the server does not respond.
     pub(crate) cpu: Vec<Option<f64>>,
-    /// Resident memory at the end of each interval.
+    /// The server's resident memory at the end of each interval of the run's timeline. `None` where it is unknown.
     pub(crate) memory_bytes: Vec<Option<u64>>,
 }
 
-/// Measurements of one server.
+/// The CPU and memory readings collected from one server's `/metrics`.
 #[derive(Debug, Default)]
 struct Samples {
     program: String,
     /// The first error of reading the server's `/metrics`.
     error: Option<String>,
-    /// The samples with their times, oldest first. `None` where sampling failed.
+    /// The server's CPU and memory readings with their times, oldest first. `None` where reading `/metrics` failed.
     samples: Vec<(Instant, Option<Sample>)>,
 }
 
@@ -114,7 +114,7 @@ impl Samples {
             Ok(answer) => Err(format!("/metrics: HTTP status {}", answer.status)),
             Err(error) => Err(format!("/metrics: {error}")),
         };
-        // The time is taken after the response, as the server measures shortly before it responds.
+        // Timestamp the sample after the response of `/metrics`: the server measures shortly before it responds.
         self.samples.push((Instant::now(), taken.as_ref().ok().copied()));
         if let Err(error) = taken {
             self.error.get_or_insert(error);

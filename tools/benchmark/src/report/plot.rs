@@ -21,7 +21,7 @@ pub(super) struct Series {
     pub(super) name: String,
     /// The path to the values in the run's JSON, with dots between the keys. The page's script reads it.
     pub(super) path: String,
-    /// Horizontal positions, from 0 to 1, with their values.
+    /// The line's points as `(x, value)`, with `x` from 0 to 1 across the plot. A value of `None` leaves a gap.
     pub(super) points: Vec<(f64, Option<f64>)>,
 }
 
@@ -51,12 +51,12 @@ impl Series {
 
 pub(super) struct Plot {
     pub(super) title: String,
-    /// A few words after the title.
+    /// A short remark that is shown after the plot's title.
     pub(super) note: String,
     pub(super) axis: Axis,
     pub(super) across: Across,
     pub(super) series: Vec<Series>,
-    /// Dots that mark errors: the horizontal position and the value.
+    /// Dots that mark errors in the plot, as `(x, y)`: `x` from 0 to 1, and `y` in the unit of the vertical axis.
     pub(super) errors: Vec<(f64, f64)>,
     pub(super) has_legend: bool,
 }

@@ -9,10 +9,10 @@ const INTERVALS_MAX: usize = 3600;
 /// A last interval shorter than this joins the one before it: the rate of so few requests means nothing.
 const SECONDS_MIN: f64 = 0.25;
 
-/// The latencies of each interval.
+/// A histogram of request latencies for each time interval of a benchmark run.
 #[derive(Debug)]
 pub(crate) struct Latencies {
-    /// Seconds of an interval, a power of two.
+    /// The number of seconds that each latency histogram covers: a power of two.
     interval: usize,
     spreads: Vec<Spread>,
 }
@@ -105,7 +105,7 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
-    /// Groups a run of `duration` seconds into intervals. `seconds` has a row for each second.
+    /// Builds the timeline of a benchmark run of `duration` seconds. `seconds` has each second's counts of requests and errors.
     pub(crate) fn new(seconds: &[Second], mut latencies: Latencies, duration: f64) -> Timeline {
         while seconds.len().div_ceil(latencies.interval) > INTERVALS_MAX {
             latencies.double();
@@ -133,14 +133,14 @@ impl Timeline {
         timeline
     }
 
-    /// Begin and end of interval `nth` of `count`, in seconds.
+    /// Start and end of interval `nth` in a timeline of `count` intervals, in seconds since the start of the benchmark run.
     fn span(&self, nth: usize, count: usize) -> (f64, f64) {
         let begin = (nth * self.interval) as f64;
         let end = if nth + 1 == count { self.seconds } else { begin + self.interval as f64 };
         (begin, end)
     }
 
-    /// Begin and end of each interval.
+    /// Start and end of each interval of the timeline, in seconds since the start of the benchmark run.
     pub(crate) fn spans(&self) -> impl ExactSizeIterator<Item = (f64, f64)> {
         let count = self.rate.len();
         (0..count).map(move |nth| self.span(nth, count))

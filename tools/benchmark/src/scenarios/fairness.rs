@@ -136,7 +136,7 @@ impl Fairness {
         try_join((0..FILL_CLIENTS).map(fill)).await.map(drop)
     }
 
-    /// Connects the clients that list. They wait for [`Listers::begins`].
+    /// Starts a thread with the clients that list all keys in a loop. They connect, and wait until [`Listers::begins`] is set.
     fn start_listers(self: &Arc<Self>, dial: &Dial) -> Listers {
         let (begins, stops) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
         let (this, dial) = (self.clone(), dial.clone());
@@ -211,7 +211,7 @@ impl Fairness {
             };
             let half = usize::from(listers.load(Ordering::SeqCst));
             let name = ["server-bytes-alone", "server-bytes-beside"][half];
-            // `count` adds, so pass only the growth of the peak.
+            // The reported counter must equal the server's peak memory. `Site::count` adds to it, so pass only the peak's growth.
             site.count(name, bytes.saturating_sub(peaks[half]));
             peaks[half] = peaks[half].max(bytes);
             Timer::new(MEMORY_INTERVAL).await;
@@ -250,7 +250,7 @@ impl Scenario for Fairness {
     fn run(self: Arc<Self>, site: Rc<Site>) -> Running {
         Box::pin(async move {
             if site.thread > 0 {
-                // Thread 0 sends all puts. Any other thread only passes the start barrier.
+                // Thread 0 runs the whole scenario. The other threads only join the start barrier, so that the run can begin.
                 return site.begin();
             }
             self.fill(&site).await?;

@@ -49,7 +49,7 @@ impl Gateway {
         Gateway { args: args.clone(), timeout: common.dial_timeout(), value }
     }
 
-    /// The request with this number. Keys have 8 bytes.
+    /// Builds the JSON put or range for the key `number` modulo `--key-space-size`, encoded in 8 bytes.
     fn request(&self, number: u64) -> HttpRequest {
         let key = STANDARD.encode((number % self.args.key_space_size).to_be_bytes());
         let (path, body) = match self.args.operation {
@@ -79,9 +79,9 @@ impl Gateway {
 }
 
 struct Connection {
-    /// The idle session. `None` while a request is open, and after a failed one.
+    /// The client's HTTP/1.1 connection while it is idle. `None` during a request, and after a failed one.
     session: Cell<Option<Session<TcpStream>>>,
-    /// The number of the next request.
+    /// The number that selects the key of this connection's next request.
     sent: Cell<u64>,
 }
 

@@ -42,7 +42,7 @@ pub(crate) struct LeaseKeepalive {
     timeout: Duration,
 }
 
-/// A client's leases and their stream.
+/// The leases of one benchmark client, and the `LeaseKeepAlive` stream on which it renews them.
 struct Keeper {
     leases: Vec<i64>,
     /// Keepalives sent.
@@ -99,7 +99,7 @@ fn open(channel: &Channel) -> Stream {
 }
 
 impl Keeper {
-    /// Keeps the next lease alive. Returns the time of the response.
+    /// Renews one of this client's leases, round robin. Returns the arrival time of the response.
     async fn keep_alive(&self) -> Result<Instant, String> {
         let lease = self.leases[self.sent.get() % self.leases.len()];
         self.sent.update(|sent| sent + 1);

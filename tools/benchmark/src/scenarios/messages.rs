@@ -59,7 +59,7 @@ fn compare_mod_revision(key: Bytes, result: compare::CompareResult, revision: i6
     }
 }
 
-/// The result of a transaction's read of one key.
+/// The key-value pair that a transaction's single-key range has returned. `None` if the key does not exist.
 pub(super) fn pair_read(response: &ResponseOp) -> Result<Option<&KeyValue>, String> {
     match &response.response {
         Some(response_op::Response::ResponseRange(range)) => Ok(range.kvs.first()),

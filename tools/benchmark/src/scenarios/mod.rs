@@ -30,9 +30,9 @@ use std::time::Instant;
 pub(crate) type Running = Pin<Box<dyn Future<Output = Result<(), String>>>>;
 
 pub(crate) trait Scenario: Send + Sync {
-    /// Prepares, calls [`Site::begin`], and runs the load.
+    /// Prepares this thread's part of the scenario, calls [`Site::begin`], and runs the load.
     ///
-    /// Errors of the load go into the record. This returns only errors that prevent its start.
+    /// Errors during the load are recorded for the report. Only errors that prevent its start are returned.
     fn run(self: Arc<Self>, site: Rc<Site>) -> Running;
 }
 

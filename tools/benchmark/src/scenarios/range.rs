@@ -23,7 +23,7 @@ pub(crate) struct Range {
 /// Totals of reading a whole range, in pages or as a stream.
 pub(super) struct Read {
     pub(super) keys: u64,
-    /// Number of responses, or of chunks of a stream.
+    /// Number of pages or `RangeStream` chunks in which the range has arrived.
     pub(super) parts: u64,
     pub(super) revision: i64,
     pub(super) at: Instant,
@@ -32,7 +32,7 @@ pub(super) struct Read {
 /// A callback that receives each key-value pair of a range.
 pub(super) type Take<'a> = &'a mut dyn FnMut(KeyValue);
 
-/// Error of a stream that `--survive-failover` tolerates: the range is read again.
+/// Error text for a broken `RangeStream`. With `--survive-failover`, the range is then read again.
 pub(super) const INTERRUPTED: &str = "the stream was interrupted";
 
 /// Start of the error of a server without RangeStream.

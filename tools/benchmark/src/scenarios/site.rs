@@ -61,7 +61,7 @@ pub(crate) struct ThreadPlan {
     pub(crate) lines: Vec<LinePlan>,
     /// The settings for `--survive-failover`. `None`: failed requests are not repeated at another member.
     pub(crate) failover: Option<FailoverPlan>,
-    /// An empty record for the thread's results.
+    /// Collects the latencies, errors and counters of the load thread. It starts empty.
     pub(crate) record: Record,
 }
 
@@ -92,7 +92,7 @@ enum Begun {
 /// A client, which has one open request at a time.
 #[derive(Clone)]
 pub(crate) struct Client {
-    /// The client's number in its thread.
+    /// The client's index among the clients of its load thread.
     pub(crate) nth: usize,
     /// The client's number in the whole run.
     pub(crate) number: u64,
@@ -158,7 +158,7 @@ impl Site {
         Ok(Some(record))
     }
 
-    /// Waits until all threads are prepared, then starts the clock.
+    /// Waits until all load threads have prepared their scenario, then starts the measured run. Fails if one of them has failed.
     pub(crate) fn begin(&self) -> Result<(), String> {
         let passed = self.gate.pass(&self.arrivals);
         self.begun.set(if passed { Begun::Yes } else { Begun::Never });
@@ -202,7 +202,7 @@ impl Site {
         &self.dials[client.nth % self.dials.len()]
     }
 
-    /// The numbers below `all` that belong to this thread.
+    /// Divides `all` items, such as watchers, round-robin among the load threads. Returns the indexes of this thread's items.
     pub(crate) fn share(&self, all: u64) -> impl Iterator<Item = u64> + use<> {
         (self.thread as u64..all).step_by(self.threads)
     }
@@ -211,7 +211,7 @@ impl Site {
         &self.clients
     }
 
-    /// Whether requests are repeated after errors that another member would not give.
+    /// Whether `--survive-failover` is set, so that requests are retried at another member after a transient error.
     pub(crate) fn survives(&self) -> bool {
         self.failover.is_some()
     }
@@ -255,7 +255,7 @@ impl Site {
         answer
     }
 
-    /// The next request, once it is due.
+    /// Claims the next request of the load's schedule, and waits until it is due. `None` once the load has ended.
     pub(crate) async fn next(&self) -> Option<Arrival> {
         // In an open loop a free client takes the next request and waits until it is due.
         let due_before =
@@ -306,14 +306,14 @@ impl Site {
         }
     }
 
-    /// Records a successful response at `at`.
+    /// Records the latency of a successful request: from when it was due until its response arrived at `at`.
     pub(crate) fn answered(&self, kind: &'static str, request: &Arrival, at: Instant) {
         let mut record = self.record.borrow_mut();
         record.answered(self.arrivals.ns_of(at), request.due_ns, 0);
         record.kind(kind).ended(self.arrivals.due_at(request), at);
     }
 
-    /// Records a successful step other than the measured requests.
+    /// Records under `kind` the duration of a successful operation outside the scheduled load, such as a lease grant.
     pub(crate) fn ended(&self, kind: &'static str, begin: Instant, end: Instant) {
         self.record.borrow_mut().kind(kind).ended(begin, end);
     }

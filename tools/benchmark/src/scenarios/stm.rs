@@ -67,7 +67,7 @@ enum Isolation {
 }
 
 impl Isolation {
-    /// Whether all reads are at one revision.
+    /// Whether this isolation level makes all reads of a transaction at the revision of its first read.
     fn pins_revision(self) -> bool {
         matches!(self, Isolation::Serializable | Isolation::SerializableSnapshot)
     }
@@ -91,7 +91,7 @@ pub(crate) struct Stm {
     value: Bytes,
 }
 
-/// The result of an attempt's reads.
+/// The revisions that one attempt of an STM transaction has read, against which its commit checks for conflicts.
 #[derive(Debug, Default)]
 struct ReadSet {
     /// The mod revision of each key, in the order of the reads. 0 for a missing key.
@@ -114,13 +114,14 @@ impl Stm {
         Ok(Stm { args: args.clone(), seed, value: value(seed, args.val_size) })
     }
 
-    /// The keys of request `number`: different ones, in the order of the reads.
+    /// The distinct pseudo-random keys that the benchmark's transaction `number` reads, in order.
     fn keys(&self, number: u64) -> Vec<Bytes> {
         let wanted = self.args.keys_per_txn;
         let seed = mixed(self.seed, number);
         let mut chosen = BTreeSet::new();
         let choose = |nth| {
-            // If the drawn key is taken, use the next free one, which is within `wanted` steps. Drawing again could take long.
+            // If the transaction already has this random key, use the next unused one, within `wanted` steps. Drawing again could
+            // take long.
             let drawn = below(mixed(seed, nth), self.args.keys);
             let near = (0..wanted).map(|step| (drawn + step) % self.args.keys);
             let mut free = near.filter(|&number| chosen.insert(number));
@@ -129,7 +130,7 @@ impl Stm {
         (0..wanted).filter_map(choose).collect()
     }
 
-    /// The transaction that writes if the keys read are unchanged.
+    /// Builds the `Txn` that commits an STM transaction: its puts, guarded by the compares that the isolation level needs.
     fn commit(&self, keys: &[Bytes], read: &ReadSet) -> TxnRequest {
         let isolation = self.args.isolation;
         let written = &keys[..keys.len() * self.args.txn_wr_percent as usize / 100];

@@ -86,7 +86,7 @@ impl WatchLatency {
         repeat_n(WatcherPlan { request, target: 0 }, self.args.watchers_per_stream as usize)
     }
 
-    /// Puts on schedule, each after all events of the previous one.
+    /// Sends the benchmark's puts on schedule, each only after all watchers have received the previous put's event.
     async fn put_all(&self, site: &Site, channel: &Channel, following: &Following) {
         let events_per_put = self.args.streams * self.args.watchers_per_stream;
         let mut expected = 0;

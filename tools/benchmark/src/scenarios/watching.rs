@@ -44,7 +44,7 @@ pub(crate) struct WatchingArgs {
     pub(crate) event_timeout: Duration,
 }
 
-/// Which times of events are measured.
+/// Which latency of watch events a workload measures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Measure {
     /// The delay from a write's response to the arrival of its event.
@@ -79,7 +79,7 @@ impl Writes {
         }
     }
 
-    /// Registers a thread that will write. Call it before the load begins.
+    /// Registers a thread that will put watched keys, so that watchers wait for its writes. Call it before the load begins.
     pub(super) fn writer_comes(&self) {
         self.writing.fetch_add(1, Ordering::SeqCst);
     }
@@ -135,7 +135,7 @@ enum Acknowledged {
 
 impl Times {
     const SLOTS: u64 = 1 << 20;
-    /// Bits of a slot that hold the time. In nanoseconds they cover 78 hours.
+    /// Bits of a ring buffer slot that hold a write's acknowledgement time in nanoseconds: enough for 78 hours.
     const TIME_BITS: u32 = 48;
 
     fn new() -> Times {
@@ -211,7 +211,7 @@ impl Feed {
         site.share(streams).enumerate().map(open).collect()
     }
 
-    /// Creates watchers, one after the other.
+    /// Creates a watcher on this stream for each of `plans`, one at a time, and records how long each creation takes.
     async fn create(
         &self,
         site: &Site,
@@ -220,7 +220,7 @@ impl Feed {
         timeout: Duration,
     ) -> Result<(), String> {
         for plan in plans {
-            // The client chooses the ids: a watcher's index, from 1.
+            // Choose the watch id as the index in `self.watchers` plus 1, since an id of 0 would let the server choose.
             let watch_id = self.watchers.borrow().len() as i64 + 1;
             let request = WatchCreateRequest { watch_id, ..plan.request };
             let request =

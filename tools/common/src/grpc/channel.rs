@@ -176,7 +176,7 @@ impl Channel {
         self.shared.dead.borrow().is_some()
     }
 
-    /// Bytes sent and received.
+    /// The total bytes that this channel has sent and received, in that order.
     pub fn traffic(&self) -> (u64, u64) {
         (self.shared.bytes_sent.get(), self.shared.bytes_received.get())
     }

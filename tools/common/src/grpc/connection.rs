@@ -64,11 +64,11 @@ pub struct Arrived {
 /// Data of a stream that the peer's windows do not admit yet.
 struct Upload {
     stream: u32,
-    /// Messages with their gRPC prefixes.
+    /// The request messages to send on the HTTP/2 stream, each with gRPC's 5-byte prefix.
     bytes: Vec<u8>,
-    /// How many of `bytes` were sent.
+    /// Number of the stream's buffered request bytes that are already written as DATA frames.
     sent: usize,
-    /// The peer's window of the stream, relative to its initial size.
+    /// The stream's HTTP/2 send window in bytes, minus the server's initial window size. May be negative.
     credit: i64,
     /// Whether the request ends with the pending data, so that the last DATA frame gets END_STREAM.
     ends: bool,
@@ -110,17 +110,17 @@ pub struct Connection<T> {
     peer: Peer,
     /// Whole frames to send.
     output: Vec<u8>,
-    /// Open calls.
+    /// The gRPC calls that have not ended, by HTTP/2 stream id.
     streams: StreamMap<T>,
     stream_next: u32,
     /// Bytes left in the peer's window of the connection.
     send_window: i64,
     /// Requests with bytes left to send.
     uploads: VecDeque<Upload>,
-    /// Data of streams that the client has not ended, by id.
+    /// The send buffers of streaming calls on which the client may send more messages, by stream id.
     open_ended: BTreeMap<u32, Upload>,
     windows: Windows,
-    /// A header block whose end has not arrived yet.
+    /// The frame header and the bytes so far of an HTTP/2 header block that waits for CONTINUATION frames.
     continued: Option<(Head, Vec<u8>)>,
     /// The encoded trailers of the last successful response. Equal trailers are not decoded again.
     trailers_ok: Vec<u8>,
@@ -170,7 +170,7 @@ impl<T> Connection<T> {
         self.peer.known
     }
 
-    /// Sets the token for later calls.
+    /// Sets the auth token that later calls send in their headers.
     pub fn set_token(&mut self, token: Token) {
         self.head.set_token(token);
     }
@@ -258,7 +258,7 @@ impl<T> Connection<T> {
         assert!(self.capacity() > 0, "no capacity for a call");
         let stream = self.stream_next;
         self.stream_next += 2;
-        // Ids are not reused. A connection without free ids drains and is replaced.
+        // HTTP/2 stream ids cannot be reused. Once they run out, the connection finishes its open calls and is replaced.
         self.draining |= self.stream_next > STREAM_ID_MAX;
 
         let block = self.head.block(path);
@@ -533,7 +533,7 @@ impl<T> Connection<T> {
 }
 
 impl Upload {
-    /// Sends as much as the windows admit. Returns whether the stream has ended.
+    /// Writes as many of the stream's pending bytes to `output` as HTTP/2 flow control allows. True once the request has ended.
     fn put(&mut self, peer: &Peer, send_window: &mut i64, output: &mut Vec<u8>) -> bool {
         loop {
             let rest = self.bytes.len() - self.sent;

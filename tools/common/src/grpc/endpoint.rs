@@ -15,7 +15,7 @@ use crate::tls::{ClientTls, Encryption, HTTP_2, TlsError};
 
 const PORT_DEFAULT: u16 = 2379;
 
-/// A server, in one of the forms of [`Target`].
+/// A gRPC server's address, with the TLS settings and the login for it. [`Target`] has the accepted address syntax.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
     /// `host:port`, also the `:authority` of requests.

@@ -16,7 +16,7 @@ pub struct Login {
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) token: Token,
-    /// A task is logging in.
+    /// Whether a task is logging in to renew the shared auth token. Other tasks wait for that token.
     pub(super) renewing: bool,
 }
 

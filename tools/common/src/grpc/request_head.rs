@@ -8,7 +8,7 @@ use urd_proto::http2::hpack::{
     ENTRY_OVERHEAD_BYTES, STATIC_ENTRIES, TABLE_BYTES_DEFAULT, put_integer, put_literal,
 };
 
-/// The authority, paths and token of calls.
+/// The values for the HTTP/2 headers of gRPC requests: `:authority`, the `:path` of each method, and the auth token.
 ///
 /// With a peer that allows the default dynamic table, fields enter the table in the first request and take one byte
 /// each from then on, as with other gRPC clients. So the server has the same work as in production. A peer that allows
@@ -27,7 +27,7 @@ pub(super) const TABLE_RESIZE_TO_0: u8 = 0x20;
 
 const AUTHORITY_BYTES_MAX: usize = 1024;
 
-/// A field: static-table index of its name (0: none), name, value.
+/// An HTTP/2 header field: (index of its name in HPACK's static table or 0, name, value).
 type Field<'a> = (usize, &'static str, &'a str);
 
 impl RequestHead {
@@ -49,7 +49,7 @@ impl RequestHead {
         RequestHead { authority, paths: vec![path], token }
     }
 
-    /// The size of all fields in the peer's header table.
+    /// The bytes that the shared header fields and all `:path` fields would take in the server's HPACK dynamic table.
     fn table_bytes(&self) -> usize {
         let entry_bytes =
             |(_, name, value): Field<'_>| ENTRY_OVERHEAD_BYTES + name.len() + value.len();
@@ -97,7 +97,7 @@ pub struct HeadEncoder {
     once: Vec<u8>,
 }
 
-/// How the peer's HPACK dynamic table is used.
+/// Whether the encoder of request headers still uses the server's HPACK dynamic table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Table {
     Usual,

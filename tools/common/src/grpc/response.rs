@@ -51,8 +51,8 @@ pub(super) struct Body {
 }
 
 impl Body {
-    /// Takes received bytes. Refuses compression, and a second message if the response is not a stream. Passes complete
-    /// messages of a stream to `arrived`.
+    /// Parses the next bytes of a gRPC response's body, and passes each complete message of a stream to `arrived`. Fails for a
+    /// compressed message, and for a second message in a unary response.
     pub(super) fn receive(
         &mut self,
         mut portion: &[u8],

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use urd_proto::http2::frame::{Head, WINDOW_DEFAULT, WINDOW_MAX, kind, setting};
 
-/// Largest size to which windows grow.
+/// The largest size to which the client's HTTP/2 receive windows grow, in bytes.
 const WINDOW_GROWN_MAX: u32 = 16 << 20;
 /// The receive window grows if the bytes received during one ping fill at least this share of it.
 const FULL: f64 = 0.66;
@@ -23,14 +23,14 @@ const SAMPLED_TRIPS: f64 = 1.5;
 /// Payload of the client's pings, which identifies the responses.
 const PING: [u8; 8] = *b"urd bdp?";
 
-/// The receive window of a connection, and the measurement by which all windows grow.
+/// A connection's HTTP/2 receive window, and the bandwidth-delay estimate that sizes it and the windows of its streams.
 #[derive(Default)]
 pub(super) struct Windows {
     /// Bytes that the server may send before the client opens the window again, on the connection and on each stream.
     size: u32,
     /// Bytes received since the last WINDOW_UPDATE.
     used: u32,
-    /// When the current ping was sent.
+    /// When the unanswered ping that measures the round-trip time was sent. `None` if no ping is in flight.
     pinged: Option<Instant>,
     /// Bytes received since the current ping was sent.
     sample: u32,
@@ -46,7 +46,7 @@ impl Windows {
         Self { size: WINDOW_DEFAULT as u32, ..Self::default() }
     }
 
-    /// Counts a DATA frame of any stream.
+    /// Charges a received DATA frame to the connection's window, and appends a WINDOW_UPDATE or a PING to `output` if due.
     pub(super) fn on_data(&mut self, bytes: u32, output: &mut Vec<u8>) {
         self.used += bytes;
         let pings = self.pinged.is_none() && self.size < WINDOW_GROWN_MAX;
@@ -60,11 +60,11 @@ impl Windows {
             Head { length: PING.len(), kind: kind::PING, flags: 0, stream: 0 }.put(output);
             output.extend_from_slice(&PING);
         }
-        // Saturates, because no ping resets the sample once the windows have their largest size.
+        // The count of bytes since the last ping could overflow: pings stop once the windows have their largest size.
         self.sample = self.sample.saturating_add(bytes);
     }
 
-    /// Handles the response to a ping.
+    /// Updates the bandwidth estimate when a ping is acknowledged, and grows the receive windows if they limit the throughput.
     pub(super) fn on_pong(&mut self, payload: &[u8], output: &mut Vec<u8>) {
         if payload != PING {
             return;
@@ -100,8 +100,8 @@ pub(super) struct StreamWindow {
 }
 
 impl StreamWindow {
-    /// Counts a DATA frame, after which `missing` bytes of its message are still to come. Returns the bytes by which to open
-    /// the window, or 0.
+    /// Charges a received DATA frame to the stream's window. `missing` bytes of the frame's gRPC message are still to come.
+    /// Returns the increment of the WINDOW_UPDATE to send, or 0 for none.
     pub(super) fn on_data(&mut self, bytes: u32, missing: u64, windows: &Windows) -> u32 {
         let extra = bytes.min(self.extra);
         self.extra -= extra;
@@ -112,7 +112,7 @@ impl StreamWindow {
         }
         let space = windows.size.saturating_sub(self.used) + self.extra;
         if missing > space.into() {
-            // Opens the window by all missing bytes, even if there is space left, as Go's gRPC does.
+            // Grant credit for the whole rest of the gRPC message, not only for the part beyond the window, as grpc-go does.
             let space_max = (WINDOW_MAX as u32).saturating_sub(windows.size + self.extra);
             let more = u32::try_from(missing).unwrap_or(u32::MAX).min(space_max);
             self.extra += more;

@@ -52,7 +52,7 @@ struct Watcher {
     client: Client,
     path: String,
     recursive: bool,
-    /// The index to wait for. 0: the next change.
+    /// The v2 index to send as `waitIndex` in the next long poll. 0 waits for the next change.
     index: u64,
 }
 

@@ -119,7 +119,7 @@ impl Client {
         &self.0.policy.endpoints
     }
 
-    /// Makes a call within the timeout of a command.
+    /// Makes a unary gRPC call, limited by `--command-timeout`.
     pub(crate) async fn call<Q, A>(&self, method: &Method<Q, A>, request: &Q) -> Result<A, Failure>
     where
         Q: Message + Clone + Default + 'static,

@@ -143,7 +143,7 @@ impl Outcome {
         (self.seconds.iter().map(|seconds| (seconds - mean).powi(2)).sum::<f64>() / count).sqrt()
     }
 
-    /// Prints the errors. Returns whether there are none.
+    /// Prints each error of a `check` command's puts, with its count. Returns true if no put has failed.
     pub(crate) fn print_errors(&self) -> Result<bool, Failure> {
         if self.errors.is_empty() {
             return Ok(true);
@@ -170,7 +170,7 @@ pub(crate) struct After {
     pub auto_defrag: bool,
 }
 
-/// Chooses the size that `--load` names.
+/// Picks one of four workloads by the value of `--load`: `s`, `m`, `l` or `xl`.
 pub(crate) fn size_of<T>(
     name: &str,
     [small, medium, large, largest]: [T; 4],

@@ -160,7 +160,7 @@ impl Mirror {
         }
     }
 
-    /// Copies changes from `revision` on. Those of one revision are one transaction if possible.
+    /// Copies the source's changes from `revision` on to the destination: one transaction per revision, split at `--max-txn-ops`.
     async fn copy_changes(&self, revision: i64) -> Result<(), Failure> {
         let request = Span::of_prefix(self.prefix.clone()).watch(revision);
         let mut watching = Watching::new(Rc::clone(&self.source), request);

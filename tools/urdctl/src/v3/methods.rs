@@ -6,13 +6,13 @@ use urd_proto::{etcdserverpb as pb, urdpb};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// A read, which may be repeated.
+    /// The gRPC method only reads, so a call is safe to retry.
     Read,
-    /// A change, which may have another result if it is repeated.
+    /// The gRPC method changes the cluster, so a retried call may have a different result.
     Change,
 }
 
-/// A method with requests `Q` and responses `A`.
+/// A gRPC method of etcd's API, with the request type `Q` and the response type `A`.
 #[derive(Debug)]
 pub(crate) struct Method<Q, A> {
     pub path: &'static str,

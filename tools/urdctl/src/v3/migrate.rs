@@ -123,7 +123,7 @@ fn describe(response: &urdpb::StatusResponse) -> String {
     text
 }
 
-/// Lines about the clients that are left at etcd. `is_reached`: etcd has responded.
+/// Output lines about the clients and leases that remain at etcd after a migration. `is_reached`: whether etcd has responded.
 fn describe_remains(remains: &urdpb::Remains, is_reached: bool) -> Vec<String> {
     let mut lines = Vec::new();
     if remains.takes_writes {

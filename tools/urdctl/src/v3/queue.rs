@@ -23,7 +23,7 @@ struct Waiter {
     client: Rc<Client>,
     queue: Span,
     key: Bytes,
-    /// Create revision of the key.
+    /// The create revision of the session's key, which is its position in the queue of the lock or election.
     revision: i64,
 }
 
@@ -54,7 +54,7 @@ pub(crate) async fn hold_first_place(
 }
 
 impl Waiter {
-    /// Adds a key at the end of the queue.
+    /// Queues `session` for the lock or election `name`, by creating the key `NAME/LEASE` with `value`.
     async fn enter(
         client: Rc<Client>,
         session: &Session,

@@ -30,7 +30,7 @@ impl Session {
         (&mut self.renewing).await.ok();
     }
 
-    /// Revokes the lease, which deletes its keys.
+    /// Ends the session: stops renewing its lease and revokes it, which deletes the attached keys.
     pub(crate) async fn end(self) {
         self.renewing.abort();
         // An error is ignored: without renewals the lease expires by itself.

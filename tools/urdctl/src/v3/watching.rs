@@ -59,7 +59,7 @@ impl Watching {
         self.requests.clone()
     }
 
-    /// The next events, progress, or end of the watch.
+    /// Waits for a watch response with events, a progress notification or the cancellation. Reopens a broken stream.
     pub(crate) async fn next(&mut self) -> Result<pb::WatchResponse, Failure> {
         loop {
             let Some(answers) = &mut self.answers else {
@@ -85,7 +85,7 @@ impl Watching {
         }
     }
 
-    /// The next events or progress. The end of the watch is an error.
+    /// Waits for a watch response with events or a progress notification. Fails if the server cancels the watch.
     pub(crate) async fn next_events(&mut self) -> Result<pb::WatchResponse, Failure> {
         let response = self.next().await?;
         if response.canceled { Err(Failure::error(why_canceled(&response))) } else { Ok(response) }
@@ -136,7 +136,7 @@ impl Watching {
     }
 }
 
-/// Whether a response only reports the progress.
+/// Whether a watch response is a progress notification: it has a revision, and nothing else.
 pub(crate) fn is_progress(answer: &pb::WatchResponse) -> bool {
     answer.events.is_empty()
         && !answer.canceled

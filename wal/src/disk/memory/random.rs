@@ -2,7 +2,7 @@
 
 use urd_base::random::SplitMix64;
 
-/// A seeded random generator, so that a run can be repeated.
+/// The random generator of the simulated disk. It has a seed, so that a test run can be reproduced.
 #[derive(Default)]
 pub(super) struct Random(SplitMix64);
 

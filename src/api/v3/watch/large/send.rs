@@ -15,7 +15,7 @@ use crate::fair::{Credit, Share};
 use crate::rpc::reply::ReplyStream;
 use crate::rpc::status::{Code, Status};
 
-/// Sends all responses of `large` on the stream with this key. Cancels the watcher if a response is larger than clients accept.
+/// Sends the events of one large revision to a watcher. Cancels the watcher if a response is larger than clients accept.
 pub(in crate::api::v3::watch) async fn send<N: Tasks>(
     node: &N,
     key: usize,
@@ -55,7 +55,7 @@ pub(in crate::api::v3::watch) async fn send<N: Tasks>(
             let memory = Arc::clone(state.turns.memory());
             (part, large) = node.aside(move || (large.part(bytes, &memory), large)).await;
             if part.is_empty() {
-                // A scan without matching events has still used CPU time, so the next part must queue with the other large reads.
+                // The scan found no matching events but used CPU time, so this watcher must queue with other large reads again.
                 credit = Credit::default();
             } else {
                 stream.send_part(part);
@@ -66,7 +66,8 @@ pub(in crate::api::v3::watch) async fn send<N: Tasks>(
     Ok(())
 }
 
-/// Waits until the client can take a part, and returns its best size. Times out, since a stalled response pins obsolete files.
+/// Waits until the client can take more of a watch response, and returns how many bytes to send next. Times out, since a stalled
+/// response pins obsolete files.
 async fn capacity<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Result<usize, End> {
     if node.is_draining() {
         return Err(Some(Unavailable::Stopped.into()));

@@ -43,7 +43,7 @@ pub(super) struct Entry {
 
 pub(super) type Entries = BTreeMap<Bytes, Entry>;
 
-/// All objects at a revision.
+/// The Kubernetes objects in a simulated API server's watch cache, as of one revision.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
     entries: Entries,
@@ -62,7 +62,7 @@ pub(super) struct Cache {
 
 /// Why a watch ended.
 enum Ended {
-    /// The revision from which to continue is compacted.
+    /// The watch cannot resume, because its next revision is compacted. The cache must list all objects again.
     Compacted,
     Lost(CallError),
     /// The server sent an invalid message.
@@ -273,7 +273,7 @@ impl Cache {
         Ok(())
     }
 
-    /// Waits until the cache has `revision`, and compares it with a list at that revision. No writes may follow.
+    /// Waits until the cache has `revision`, and compares it with the objects `listed` at it. All writes must have ended.
     pub(super) async fn check(&self, listed: &Entries, revision: i64) -> Result<(), String> {
         let timeout = self.plan.args.watching.event_timeout;
         let as_new = async {

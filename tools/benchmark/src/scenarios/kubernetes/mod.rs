@@ -262,14 +262,14 @@ impl Part {
         Ok(lease.id)
     }
 
-    /// Compares a final list with the caches and with the writes of this thread's clients.
+    /// Lists all objects after the last write, and compares them with the watch caches and with this thread's writes.
     async fn check(&self, caches: &[Rc<Cache>]) -> Result<(), String> {
         while !self.plan.writes.all_written() {
             Timer::new(LOOK).await;
         }
         let (channel, listing) = (self.site.channel(0), self.plan.listing());
         let (listed, read) = self.plan.list_all(&self.site, &channel, listing).await?;
-        // Choose the revision that caches must reach. Without progress notifications, it is the last change of an object.
+        // Choose the revision that the watch caches must reach. Without progress notifications, they stop at the last write.
         let newest = match self.plan.args.progress_interval.is_zero() {
             true => self.plan.newest.load(Ordering::SeqCst),
             false => read.revision,
@@ -286,7 +286,7 @@ impl Part {
             .check(|number| listed.get(&self.plan.key(number)).map_or(0, |entry| entry.modified))
     }
 
-    /// Starts the caches and the compactor, which run beside the requests. Each ends at its first error.
+    /// Starts the background tasks that update the watch caches and compact periodically. Each ends at its first error.
     fn accompany(&self, caches: &[Rc<Cache>]) -> Vec<runtime::Task<()>> {
         let follow = |cache: &Rc<Cache>| {
             let (site, cache) = (self.site.clone(), cache.clone());

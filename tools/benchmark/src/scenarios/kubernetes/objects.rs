@@ -2,17 +2,17 @@
 
 use super::plan::Operation;
 
-/// An object and its mod revision, 0 if it does not exist.
+/// A simulated Kubernetes object: its number, and its key's mod revision (0 if the key does not exist).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Object {
     pub(super) number: u64,
     pub(super) revision: i64,
 }
 
-/// The objects of one thread. Their numbers are `step` apart.
+/// The simulated Kubernetes objects that one benchmark thread owns. Their numbers are `step` apart.
 pub(super) struct Objects {
     present: Vec<Object>,
-    /// Deleted objects, to be created again.
+    /// The numbers of deleted Kubernetes objects, which later creations reuse.
     absent: Vec<u64>,
     /// The lowest object number of this thread that was never used.
     next: u64,
@@ -44,13 +44,13 @@ impl Objects {
         (self.next < end).then(|| self.take_absent())
     }
 
-    /// Takes an existing object. There must be one.
+    /// Takes a random existing Kubernetes object out of the pool, for one operation's exclusive use. Panics if there is none.
     pub(super) fn take_present(&mut self, random: u64) -> Object {
         let nth = random % self.present.len() as u64;
         self.present.swap_remove(nth as usize)
     }
 
-    /// The number of an existing object, without taking it. There must be one.
+    /// The number of a random existing Kubernetes object, which stays available to other operations. Panics if there is none.
     pub(super) fn present(&self, random: u64) -> u64 {
         self.present[(random % self.present.len() as u64) as usize].number
     }

@@ -14,9 +14,9 @@ const MANIFESTS: usize = 256;
 
 pub(super) struct Values {
     seed: u64,
-    /// The size of every value, if it is fixed.
+    /// A fixed size for the values of all Kubernetes objects. `None` gives each object a pseudo-random size.
     bytes: Option<u32>,
-    /// Manifests sorted by size. Their sizes are distributed like those of the objects.
+    /// Generated Kubernetes manifests from which values are cut, sorted by size. Their sizes are distributed like the values'.
     manifests: Vec<Vec<u8>>,
 }
 
@@ -30,7 +30,7 @@ impl Values {
         Values { seed, bytes, manifests: (0..MANIFESTS).map(manifest).collect() }
     }
 
-    /// The new value of object `number`, which was last changed at `revision`.
+    /// Generates the value for the next write of Kubernetes object `number`. Its last `revision` makes each write differ.
     pub(super) fn object(&self, number: u64, revision: i64) -> Bytes {
         // Derive the size from the object's number alone, so that it stays the same across updates.
         let drawn = self.drawn(number);

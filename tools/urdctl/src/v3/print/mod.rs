@@ -184,7 +184,7 @@ impl Printer {
         }
     }
 
-    /// Prints any message. Refuses the format `table`, and the format `fields` if its text is `None`.
+    /// Prints a response in the format of `--write-out`. Fails for `table`, and for `fields` if that argument is `None`.
     pub(crate) fn show<M: Named>(
         &self,
         response: &M,

@@ -27,9 +27,9 @@ pub(super) struct Plan {
 }
 
 pub(super) struct Change {
-    /// A put, or the deletion of one key.
+    /// The put or deletion that returns one key to its state at the target revision.
     pub(super) request: Request,
-    /// The key's newest mod revision. 0 if it does not exist.
+    /// The key's mod revision when the revert was planned, 0 if it was absent. The key is reverted only if that still holds.
     pub(super) seen: i64,
 }
 
@@ -121,7 +121,7 @@ impl Leases {
 
 /// Reads a range of keys as of one revision, in order, a page at a time.
 struct Pages {
-    /// The request for the next page. `None` after the last one.
+    /// The range request for the next page of keys. `None` once the last page was fetched.
     next: Option<pb::RangeRequest>,
     page: VecDeque<KeyValue>,
 }

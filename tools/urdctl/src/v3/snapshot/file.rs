@@ -20,7 +20,7 @@ use crate::failure::Failure;
 
 /// Most pieces of a snapshot that are queued for the disk. Servers send pieces of 32 KiB to 1 MiB.
 const PIECES_WAITING_MAX: usize = 16;
-/// Bytes written between two syncs.
+/// The snapshot file is synced in the background after this many new bytes, so that little is left to sync at the end.
 const SYNC_BYTES: u64 = 32 << 20;
 
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Creates the file, or truncates an existing one.
+    /// Creates or truncates the snapshot file, and starts the thread that writes it.
     pub(super) fn create(path: &Path) -> Result<Self, Failure> {
         let mut options = File::options();
         options.write(true).create(true).truncate(true).mode(0o600);
@@ -55,7 +55,7 @@ impl Writer {
         }
     }
 
-    /// Waits until everything is on disk. Fails if the hash is wrong or missing.
+    /// Waits until the whole snapshot is on disk. Fails if the SHA-256 at its end is wrong or missing.
     pub(super) async fn finish(self) -> Result<(), Failure> {
         drop(self.pieces);
         self.written.await.unwrap_or_else(|_| Err(Failure::silent(1)))
