@@ -26,7 +26,7 @@ const SOURCES: [&str; 10] = [
 /// Packages whose messages get a JSON form.
 const IN_JSON: [&str; 5] = [".etcdserverpb", ".mvccpb", ".authpb", ".v3lockpb", ".v3electionpb"];
 
-/// Messages with passwords, hashes of passwords, or tokens. `src/secrets.rs` implements their `Debug`.
+/// Messages with passwords, password hashes or tokens. `src/secrets.rs` gives them a `Debug` that omits those fields.
 const SECRET: [&str; 5] = [
     ".etcdserverpb.AuthenticateRequest",
     ".etcdserverpb.AuthenticateResponse",

@@ -107,12 +107,13 @@ pub struct Census {
     pub items: usize,
     /// Levels of nested transactions. Those after level [`DEPTH_MAX`] + 1 are not read.
     pub depth: usize,
-    /// The least `--max-txn-ops` that allows the transaction: each level's longest list, added up along the worst nesting.
+    /// The lowest `--max-txn-ops` that allows the transaction: the length of its longest list of compares or operations, plus the
+    /// highest `ops` of the transactions nested in it.
     pub ops: usize,
 }
 
 impl Census {
-    /// Measures an encoded `TxnRequest`. `None` if it is malformed, which prost may notice only after any number of operations.
+    /// Measures an encoded `TxnRequest`. `None` if it is malformed: decoding it could still allocate much memory before failing.
     pub fn of_request(message: &[u8]) -> Option<Self> {
         Self::of::<TxnRequest>(message, 0)
     }

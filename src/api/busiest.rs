@@ -21,7 +21,7 @@ use crate::rpc::method::Method;
 const PERIOD: Duration = Duration::from_secs(5);
 /// After each multiple of this many samples in a [`PERIOD`], a shard doubles the interval between its samples.
 const SAMPLES_MAX: u32 = 2048;
-/// The most prefixes, or clients, that one table of counts holds.
+/// The most key prefixes, and the most clients, whose calls a shard counts at a time.
 const NAMES_MAX: usize = 64;
 /// The most prefixes, and the most clients, that are reported as the busiest.
 const SHOWN: usize = 8;
@@ -76,8 +76,8 @@ fn sum<'a>(tables: impl Iterator<Item = (f64, &'a Counts)>) -> Rates {
     rates
 }
 
-/// Counts of the most frequent names, by the Space-Saving algorithm: a new name takes the place of the rarest one, and
-/// its count. The third field is the part of the count that may belong to other names.
+/// Call counts of the most frequent key prefixes or clients, as `(name, count, inherited part of the count)`. When the table is
+/// full, a new name replaces the rarest one and inherits its count (the Space-Saving algorithm).
 #[derive(Debug, Default)]
 struct Counts(Vec<(Vec<u8>, u64, u64)>);
 
@@ -129,7 +129,7 @@ impl Sampler {
     pub fn rates(&self) -> (Rates, Rates) {
         let now = Instant::now();
         let periods = self.busiest.0.iter().filter_map(ArcSwapOption::load_full);
-        // Skip old sampling periods: a shard without calls does not replace its last one.
+        // Skip outdated counts: a shard without calls publishes no new sampling period, so its last one may be old.
         let recent: Vec<_> =
             periods.filter(|it| now.duration_since(it.ended) < 2 * PERIOD).collect();
         (

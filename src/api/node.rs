@@ -193,7 +193,7 @@ pub async fn after<T>(event: impl Future<Output = ()>, value: T) -> T {
     value
 }
 
-/// Makes a job for [`Tasks::aside`] or [`Tasks::compute`]. The job lends `state` to `work`, and returns `state` with the result.
+/// Makes a closure that owns `state`, so that it can run on another thread. It calls `work`, and returns `state` and the result.
 pub fn lend<S, T>(mut state: S, work: impl FnOnce(&mut S) -> T) -> impl FnOnce() -> (S, T) {
     move || {
         let result = work(&mut state);

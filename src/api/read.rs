@@ -13,6 +13,6 @@ pub enum Read {
     /// A transaction that writes nothing.
     Txn(TxnRequest, Box<dyn Reply>),
     MemberList(Box<dyn Reply>),
-    /// Wakes a waiting task, which then does the read itself.
+    /// A task that does the read itself. It is woken through this channel once the read index is applied.
     Wake(oneshot::Sender<Result<(), Unavailable>>),
 }

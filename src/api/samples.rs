@@ -12,7 +12,7 @@ const SAMPLES_MAX: usize = 360;
 /// Request rates and put latencies in the interval since the previous sample.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sample {
-    /// End of the interval, in milliseconds of Unix time.
+    /// End of the interval that this sample covers, in milliseconds of Unix time.
     pub time: i64,
     /// gRPC calls a second to this member.
     pub own_calls: f32,

@@ -33,7 +33,7 @@ impl From<&Client> for Actor {
 pub(super) enum AuditedRequest {
     /// A gRPC call with its encoded request, which the audit log's writer thread decodes.
     Call(Method, Bytes),
-    /// A large gRPC call, with the JSON fields that describe it in place of its request.
+    /// A gRPC call whose request is too large to queue. Holds the request's JSON fields for the audit line instead.
     Described(Method, String),
     /// A request to the v2 API: method and path.
     V2(http::Method, String),

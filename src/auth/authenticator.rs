@@ -66,7 +66,7 @@ impl Authenticator {
         }
     }
 
-    /// Adds simple tokens that applied raft entries have assigned. With `has_ended`, first removes all known tokens.
+    /// Adds the simple tokens of applied logins. `has_ended`: all earlier tokens have become invalid, and are removed first.
     pub fn learn(&self, tokens: &[Arc<SimpleToken>], has_ended: bool) {
         let mut simple = self.simple.borrow_mut();
         if has_ended {

@@ -58,8 +58,8 @@ impl Passwords {
         self.keys.each_ref().map(|key| key.hash_one(password))
     }
 
-    /// Checks a password against a user's bcrypt hash. Calls `compare`, unless the password is cached or is being compared
-    /// already. `now` is in seconds. `None` if the queue for the bcrypt thread is full.
+    /// Checks a password against a user's bcrypt hash. `compare` runs bcrypt; it is skipped if the password is cached or is being
+    /// compared already. `now` is the time for the cache's expiry, in seconds. `None` if the bcrypt thread's queue is full.
     pub async fn verify<F: Future<Output = bool>>(
         &self,
         user: &str,

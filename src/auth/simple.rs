@@ -31,7 +31,7 @@ pub fn new_token(index: u64) -> Result<Secret<String>, aws_lc_rs::error::Unspeci
     while token.len() < LETTERS {
         let mut bytes = [0; 2 * LETTERS];
         aws_lc_rs::rand::fill(&mut bytes)?;
-        // Only values below 4 * 52 are used, so that all letters are equally likely.
+        // Skip random bytes from 208 (4 * 52) on, so that `byte % 52` picks each of the 52 letters equally often.
         let letters = bytes.iter().filter(|byte| usize::from(**byte) < 4 * ALPHABET.len());
         let letters = letters.map(|byte| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()]));
         let missing = LETTERS - token.len();

@@ -88,7 +88,7 @@ fn quote_character(character: char, text: &mut String) {
 }
 
 fn is_printable(character: char) -> bool {
-    // Test the character after a letter: `escape_debug` escapes a combining mark at the start of a string.
+    // Prepend a letter, because `escape_debug` treats a combining mark as unprintable at the start of a string.
     let with_letter = format!("x{character}");
     with_letter.escape_debug().count() == with_letter.chars().count()
 }

@@ -27,13 +27,13 @@ pub const COMPACT_HASH_CHECK_TIME_DEFAULT: Duration = Duration::from_secs(60);
 pub const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Default of `--max-txn-ops`, as in etcd. A test checks that the flag's definition has the same value.
 pub const TXN_OPS_DEFAULT: usize = 128;
-/// Most keys that the compares of a writing transaction may read, beyond reading each live key once. 64 bytes of a value count as
-/// a key. A transaction at the limit blocks all writes for some seconds. Members check the limit when they apply an entry, so
+/// The compares of a writing transaction may read as many keys as the store has, plus this number. 64 bytes of a value count as a
+/// key. A transaction at the limit blocks all writes for some seconds. Members check the limit when they apply an entry, so
 /// changing it needs a new cluster version.
 pub const COMPARED_KEYS_MAX: u64 = 1 << 26;
 /// Maximum number of operations and compares in a transaction that a gRPC proxy with `--namespace` rewrites.
 pub const PROXIED_TXN_ITEMS_MAX: usize = 65_536;
-/// A write without valid credentials is refused before it is proposed if it exceeds this size. The store refuses smaller ones.
+/// A write without valid credentials is not proposed if it exceeds this size. A smaller one is refused only when it is applied.
 pub const GUEST_WRITE_BYTES_MAX: usize = 16 * 1024;
 /// Most values in a JSON request other than a transaction, and most fields in an HTTP form.
 pub const TEXT_REQUEST_ITEMS_MAX: usize = 10_000;
@@ -47,7 +47,7 @@ pub const BATCH_REQUESTS_MAX: usize = 4096;
 pub const PROPOSALS_PER_SHARD_MAX: usize = 65_536;
 /// Most bytes of one shard's pending proposals, from all connections of the shard.
 pub const PROPOSAL_BYTES_PER_SHARD_MAX: usize = 256 * MIB;
-/// Bytes of requests that a member has forwarded to etcd during a migration and that have no response yet.
+/// During a migration, a member forwards no more requests to etcd while this many bytes of them wait for a response.
 pub const FORWARDED_BYTES_MAX: usize = 256 * MIB;
 /// Most concurrent writes to the write-ahead log.
 pub const LOG_WRITES_IN_FLIGHT: usize = 8;
@@ -83,7 +83,7 @@ pub const CHECKPOINT_RETRY: Duration = Duration::from_secs(10);
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 /// Most expired leases that one raft entry revokes. It bounds how long a concurrent put waits.
 pub const LEASES_PER_EXPIRY: usize = 512;
-/// Keys attached to the expired leases that one entry revokes. A lease with more keys gets an entry by itself.
+/// Most keys that one raft entry deletes by revoking expired leases. A single lease with more keys gets an entry by itself.
 pub const LEASE_KEYS_PER_EXPIRY: usize = 1024;
 pub const LEASE_CHECKPOINTS_PER_ENTRY: usize = 512;
 /// Most keep-alive and time-to-live requests of one shard that wait for a response from the log shard.
@@ -91,7 +91,7 @@ pub const LEASE_REQUESTS_PER_SHARD_MAX: usize = 65_536;
 /// Unanswered keep-alives of one stream. The next one is not read until a response was sent.
 pub const KEEP_ALIVES_PER_STREAM: usize = 64;
 
-/// Most bytes in a v2 node's path. The limit matters because a request stores each missing parent with its whole path.
+/// Most bytes in a v2 node's path. Long paths are costly: a write also creates each missing parent directory, with its full path.
 pub const V2_PATH_BYTES_MAX: usize = 16 * 1024;
 /// Most components in a v2 node's path.
 pub const V2_PATH_PARTS_MAX: usize = 256;
@@ -113,7 +113,7 @@ pub const LARGE_RESPONSES_PER_SHARD_MAX: usize = 4;
 /// Maximum size of a response. etcd's clients accept messages up to the largest signed 32-bit number.
 pub const RESPONSE_BYTES_MAX: usize = i32::MAX as usize - MIB;
 
-/// Bytes of the messages queued for one connection to a peer. Their entries are shared with the entries kept for lagging members.
+/// Most bytes of messages queued for one connection to a peer. Raft entries in them share their memory with the in-memory log.
 pub const PEER_QUEUE_BYTES_MAX: usize = 64 * MIB;
 /// Maximum size of a frame with a raft message: one entry of the maximum size, or as many as raft puts in one message.
 pub const PEER_MESSAGE_BYTES_MAX: usize =
@@ -170,15 +170,15 @@ pub const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 pub const LEARNER_READY_PERCENT: u64 = 90;
 /// How long a shutdown waits for requests in progress.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// A shutdown writes a checkpoint if the log since the last checkpoint has at least this many bytes. The next start replays a
-/// shorter log in a tenth of a second.
+/// A shutdown writes a checkpoint if the log since the last checkpoint has at least this many bytes. Below that size it is not
+/// worthwhile: the next start replays the log in a tenth of a second.
 pub const LAST_CHECKPOINT_LOG_BYTES: usize = 4 * MIB;
 
 /// Most bytes of entries in the archiver's queue. Further entries are dropped, and the archive needs a new base snapshot.
 pub const ARCHIVE_QUEUE_BYTES_MAX: usize = 64 * MIB;
 /// The archiver makes a new base snapshot once the log since the last one has reached both this size and that snapshot's size.
 pub const ARCHIVE_BASE_LOG_BYTES: u64 = 64 * MIB as u64;
-/// Shortest pause of the archiver after an error, such as a full disk. The usual pause is three archive intervals.
+/// Shortest pause of the archiver after an error, such as a full disk. The pause grows with `--archive-interval`.
 pub const ARCHIVE_RETRY_MIN: Duration = Duration::from_secs(1);
 /// Longest pause of the archiver after an error, such as a full disk.
 pub const ARCHIVE_RETRY_MAX: Duration = Duration::from_secs(30);

@@ -110,7 +110,7 @@ pub fn system_authorities() -> BTreeSet<Vec<u8>> {
         None => DIRECTORIES.iter().map(PathBuf::from).collect(),
     };
     let entries = directories.iter().filter_map(|path| fs::read_dir(path).ok()).flatten().flatten();
-    // Most files also have symbolic links to them. Read each file once.
+    // Resolve symbolic links, so that each CA file is read once: the system's CA directories list most under several names.
     let paths: BTreeSet<PathBuf> = entries.filter_map(|it| it.path().canonicalize().ok()).collect();
     let files = paths.iter().filter(|path| path.is_file()).filter_map(|path| fs::read(path).ok());
     let texts = bundle.into_iter().chain(files);

@@ -91,8 +91,8 @@ impl<T: Send + 'static> Queue<T> {
         self.lock().is_ending
     }
 
-    /// Blocks the writer thread until there is a new push, even one that the full queue has dropped. Call it after writing all
-    /// taken items. Returns whether it waited.
+    /// Blocks the writer thread until there are items to take, or dropped pushes to report. Returns whether it had to wait. Call
+    /// it only after writing all items from `take`.
     pub fn wait(&self) -> bool {
         let mut state = self.lock();
         let is_idle = state.items.is_empty() && state.lost == 0;

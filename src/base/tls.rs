@@ -39,12 +39,12 @@ pub struct Settings {
     pub max_version: Version,
 }
 
-/// The domain whose DNS records list the servers. A forged record could name any host, with a valid certificate for that host.
-/// So the certificate must be for the domain.
+/// The domain in which DNS discovery has found the servers. Their certificates are checked against this domain, because a forged
+/// DNS record could point to an attacker's host that has a valid certificate for its own name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerDomain {
     pub name: String,
-    /// Whether certificates must name the domain. Otherwise they may also name the host.
+    /// Whether a server's certificate must name the DNS discovery domain. If false, the server's host name is accepted too.
     pub is_required: bool,
 }
 

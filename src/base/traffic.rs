@@ -20,7 +20,7 @@ pub struct PeerTraffic {
     pub received_bytes: u64,
     pub sent_appends: u64,
     pub received_appends: u64,
-    /// Messages that were not sent because the member was unreachable or slow.
+    /// Messages that were not sent because the peer was unreachable or slow.
     pub dropped_messages: u64,
     /// Connections that broke or could not be established.
     pub failures: u64,

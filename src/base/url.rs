@@ -102,7 +102,7 @@ impl Url {
         matches!(self.scheme, Scheme::Https | Scheme::Unixs)
     }
 
-    /// The host: a name, or an address without brackets. The path of a unix socket.
+    /// The URL's host name or IP address (without brackets). For a unix socket, its path.
     pub fn host(&self) -> &str {
         &self.host
     }

@@ -61,8 +61,8 @@ pub struct Version(pub u8);
 /// The protocol version with which a new cluster starts, before its leader raises the cluster version.
 pub const FIRST: Version = Version(2);
 
-/// The highest protocol version of the previous release; update it at each release. A member that has never started is expected
-/// to understand this version, and is refused if it does not.
+/// The highest protocol version of the previous release; update it at each release. When the leader raises the cluster version,
+/// it assumes this version for a voter that has never started. That voter is refused if it then starts with an older release.
 pub const PREVIOUS_RELEASE: Version = Version(9);
 
 /// The versions that this release understands.
@@ -71,9 +71,9 @@ pub const UNDERSTOOD: Range = Range { lowest: FIRST, highest: Version(11) };
 /// A feature that needs a minimum protocol version; see "How to add a feature" in the module's documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    /// The entry that raises the cluster version, and its record in the store.
+    /// Support for the log entry that raises the cluster version, and for keeping that version in the store.
     ClusterVersion,
-    /// Users, roles and permissions of etcd's v3 API: requests that change them, and the caller in each entry.
+    /// Support for etcd's v3 authentication: log entries that change users and roles, and entries that name the user of a write.
     Authentication,
     /// A migration from another cluster: requests that copy its changes, and the record of the progress.
     Migration,
@@ -88,16 +88,16 @@ pub enum Feature {
     CompressedValues,
     /// Applying a transaction fails if its compares read too many keys.
     LimitedCompares,
-    /// Additions to a migration from etcd: changes that span several entries, a flag that users were copied, and copied leases
-    /// that expire only when they do at etcd (`urd_store::mirror::Hold`).
+    /// Three additions to a migration from etcd: a copied change may span several log entries, a flag records that etcd's users
+    /// were copied, and a copied lease expires only after it has expired at etcd (`urd_store::mirror::Hold`).
     MigrationHold,
     /// Transactions in entries that nest so deeply (`urd_proto::txn::DEEP`) that prost alone does not decode them.
     DeepTransactions,
     /// A flag on v2 writes without credentials, so that the store rejects them once v3's authentication is enabled.
     GuestsOfV2,
-    /// Support for log entries flagged as converted from etcd's log. A cluster that starts on etcd's data has it at once.
+    /// Support for log entries converted from etcd's log. A cluster that takes over etcd's data has this feature from its start.
     EntriesOfEtcd,
-    /// Snapshots for other members that consist of the files of the engine.
+    /// Support for sending a snapshot to a member as the storage engine's files.
     FileSnapshots,
     /// Support for the log entry that ends a migration without contacting the source cluster (`urd_store::mirror::Failover`).
     Failover,
@@ -150,7 +150,7 @@ impl fmt::Display for Version {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range {
     pub lowest: Version,
-    /// Highest version, at least `lowest`.
+    /// The highest protocol version that the release understands. It is never below `lowest`.
     pub highest: Version,
 }
 

@@ -49,11 +49,11 @@ impl Metadata {
 #[derive(Clone)]
 pub struct Link<T> {
     pub target: T,
-    /// The metadata for calls on this link, with the token if there is one.
+    /// The gRPC metadata for calls on this connection, with the auth token if there is one.
     pub metadata: Metadata,
-    /// When the token was requested.
+    /// When this connection's auth token was requested.
     pub(crate) since: Instant,
-    /// Serial number among the connections of a [`Failover`](crate::failover::Failover). 0 if the link was never its current one.
+    /// Serial number that [`Failover`](crate::failover::Failover) assigns when it switches to this connection; 0 until then.
     pub(crate) number: u64,
     grpc: Grpc<Channel>,
 }
@@ -142,7 +142,7 @@ pub fn is_broken(status: &Status) -> bool {
 /// `has_password`: the client can get a new token.
 pub fn needs_login(message: &str, has_password: bool) -> bool {
     match message {
-        // A user with a certificate has no token, and sends the same request again.
+        // This error is worth a retry even without a password: a client that authenticates by certificate needs no new token.
         "etcdserver: revision of auth store is old" => true,
         "etcdserver: invalid auth token" | "etcdserver: user name is empty" => has_password,
         _ => false,

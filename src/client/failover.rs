@@ -26,7 +26,7 @@ use crate::raw::Raw;
 
 /// Maximum number of logins for one request. Each change of users and roles makes a new login necessary.
 const LOGINS_MAX: usize = 10;
-/// Maximum age of the token for a new stream. etcd checks the token only when the stream sends a request.
+/// An older auth token is renewed before a stream opens: etcd rejects an expired one only later, at a request on the stream.
 const TOKEN_AGE_MAX: Duration = Duration::from_secs(5);
 /// As in etcdctl, a call with a timeout below this fails before its request is sent. It is the resolution of tokio's timers.
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
@@ -50,8 +50,8 @@ pub trait Policy {
         target: &Self::Target,
     ) -> Result<Link<Self::Target>, Unusable<Self::Error>>;
 
-    /// Runs before `link` becomes the current connection. `skipped` has the endpoints that have failed before it, with the
-    /// reasons. It is empty after the first round over the endpoints.
+    /// Runs before `link` becomes the current connection. `skipped` lists the endpoints that were tried first, with their errors.
+    /// `skipped` is empty if all endpoints had failed once before `link` connected.
     async fn accept(
         &self,
         link: &mut Link<Self::Target>,
@@ -102,7 +102,7 @@ pub enum Unusable<E> {
 
 /// Why a call has no response.
 pub enum Failed<P: Policy> {
-    /// The policy has ended the call, for example because no endpoint can be reached.
+    /// The call has failed with an error of the client's `Policy`, for example because no endpoint can be reached.
     Ended(P::Error),
     /// The server has responded with this error.
     Refused(Status),
@@ -117,7 +117,7 @@ pub enum Failed<P: Policy> {
 pub enum Timeout {
     /// One deadline for all attempts, including connecting. Until then, a read is also repeated after a temporary error.
     Deadline(Instant),
-    /// Two timeouts: `connect` is checked each time that all endpoints have failed, `response` limits each attempt of a call.
+    /// Connecting ends once all endpoints have failed and `connect` has passed. `response` limits each attempt of a call.
     Each { connect: Duration, response: Option<Duration> },
 }
 

@@ -46,10 +46,10 @@ const REFUSED_BY_LEARNER: &str = "rpc not supported for learner";
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 /// HTTP/2 flow-control window of each stream of a [client that forwards calls](super::Client::start_passing) for a proxy.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// HTTP/2 flow-control window of a forwarding client's connection. It is never exhausted, so streams do not block each other.
+/// HTTP/2 flow-control window of a proxy's connection to the cluster: the maximum, so that an unread stream blocks no other.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
-/// Path of the keep-alive stream. Its messages are short, so it shares the connection of unary calls.
+/// Path of `LeaseKeepAlive`. Its messages are short, so it uses the connection of unary calls, not a separate one.
 pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 /// Methods that change nothing. Their requests can be sent again.
@@ -130,7 +130,7 @@ impl ServerPolicy {
         })
     }
 
-    /// Connects to an endpoint, logs in and checks the member, without a timeout.
+    /// Connects to an endpoint, logs in, and checks by `Status` that it is usable, such as having a leader. Has no timeout.
     async fn open(&self, target: &Arc<Target>) -> Result<Link, Unusable<Status>> {
         let connector = Connector::new(target.server.clone(), target.encryption.clone());
         let endpoint = connector.endpoint(self.timing).map_err(unusable)?;
@@ -180,7 +180,7 @@ impl ServerPolicy {
         })
     }
 
-    /// Whether endpoints of learners are skipped. A proxy with a single endpoint forwards the few requests that a learner serves.
+    /// Whether to skip learners' endpoints. Only a proxy with a single endpoint uses one, for the few requests it serves.
     fn skips_learners(&self) -> bool {
         !self.passes || self.targets.borrow().len() > 1
     }
@@ -198,8 +198,8 @@ impl ServerPolicy {
         }
     }
 
-    /// Replaces the learned endpoints. A URL with TLS needs a configured endpoint with TLS, and one without TLS needs one
-    /// without, so that tokens keep their protection. Returns the URLs of all endpoints if they have changed.
+    /// Replaces the endpoints that came from the cluster's member list by `urls`. Returns all endpoints' URLs if they changed.
+    /// Skips plain URLs if all configured endpoints use TLS, to keep auth tokens encrypted, and TLS URLs if none does.
     pub(super) fn learn(&self, urls: impl Iterator<Item = Url>) -> Option<Vec<String>> {
         let mut targets = self.targets.borrow_mut();
         let mut new = targets[..self.configured].to_vec();

@@ -20,7 +20,7 @@ use crate::failover::{Policy, Timeout};
 const TIMED_OUT: &str = "etcdserver: request timed out";
 
 impl Client {
-    /// Passes on a unary call. Dropping the future cancels the call.
+    /// Forwards a client's unary gRPC call to the cluster. Dropping the future cancels the call.
     ///
     /// # Errors
     /// The member's status, or `Unavailable` if no endpoint can be used or the connection breaks after a write was sent.
@@ -90,7 +90,7 @@ impl Endpoints {
                 }
                 continue;
             }
-            // A request that the member has refused without effect can go to the next endpoint.
+            // Check whether the member has refused the request without running it, so that another endpoint can be tried.
             let is_unusable = self.policy.is_for_another(&status);
             if is_unusable || status.message().starts_with(TIMED_OUT) {
                 // Switch to the next endpoint: the member that failed this call may be partitioned from its cluster.

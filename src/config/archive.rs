@@ -10,7 +10,7 @@ use urd_formats::archive::bucket::{Address, Recipients};
 use super::failure::Failure;
 use super::settings::Settings;
 
-/// Minimum of `--archive-interval`: each file needs a flush of the disk.
+/// Minimum of `--archive-interval`, since the archive file written in each interval costs a disk flush.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, PartialEq, Eq)]

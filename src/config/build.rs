@@ -124,7 +124,7 @@ fn compact_hash_check_time(settings: &Settings) -> Result<Duration, Failure> {
     }
 }
 
-/// Reads `--max-request-bytes`. Too large a value is lowered with a warning, because many unit files raise etcd's limit.
+/// Reads `--max-request-bytes`. A value above Urd's maximum is capped with a warning, not refused: many etcd setups set it high.
 fn max_request_bytes(settings: &Settings, warnings: &mut Vec<String>) -> Result<usize, Failure> {
     let bytes: usize = number(settings, "max-request-bytes")?;
     if bytes > limits::REQUEST_BYTES_MAX {
@@ -312,7 +312,7 @@ fn number<T: TryFrom<u64>>(settings: &Settings, name: &'static str) -> Result<T,
     })
 }
 
-/// Reads `--max-concurrent-streams`. As in gRPC for Go, zero means no limit. No limit is the default, so it needs no warning.
+/// Reads `--max-concurrent-streams`. Warns of a value above Urd's maximum, except for "no limit": the default, or 0 as in Go.
 fn streams(settings: &Settings, warnings: &mut Vec<String>) -> Result<u32, Failure> {
     let streams: u32 = number(settings, "max-concurrent-streams")?;
     let bound = limits::STREAMS_PER_CONNECTION_MAX;

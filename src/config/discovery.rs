@@ -91,8 +91,8 @@ pub(super) fn build(
     Ok(None)
 }
 
-/// An error if the only configured way to find the members is `--discovery`, or `--discovery-srv-name` without its domain.
-/// Without the error, each member would create a separate cluster.
+/// An error if the only flag for finding the members is unusable: `--discovery`, which etcd has removed, or
+/// `--discovery-srv-name` without `--discovery-srv`. If the flag were ignored, each member would create a separate cluster.
 pub(super) fn first_start_error(settings: &Settings) -> Option<String> {
     let given = |name: &'static str| !text(settings, name).is_empty();
     if ["initial-cluster", SRV, ENDPOINTS].into_iter().any(given) {

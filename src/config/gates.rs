@@ -7,7 +7,7 @@ use urd_base::values;
 use self::Effect::{Fixed, Used};
 
 pub(super) const COMPACT_HASH_CHECK: &str = "CompactHashCheck";
-/// The gate is proposed for etcd 3.8. `AllAlpha` does not turn it on, as etcd 3.7 does not have it.
+/// A feature gate that is proposed for etcd 3.8. `--feature-gates=AllAlpha=true` leaves it off, because etcd 3.7 lacks it.
 pub(super) const AUTO_PROMOTE: &str = "AutoPromoteLearners";
 pub(super) const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
 pub(super) const LOCAL_ADDRESS: &str = "SetMemberLocalAddr";
@@ -16,7 +16,7 @@ pub(super) const ALL_ALPHA: &str = "AllAlpha";
 /// The effect of a feature gate in Urd.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Effect {
-    /// Urd implements the gate, which is off by default. The variant holds the gate's description for the docs.
+    /// Urd implements the feature gate, which is off by default. The text describes the gate in the generated docs.
     Used(
         #[cfg_attr(not(test), expect(dead_code, reason = "the docs are generated from it"))]
         &'static str,

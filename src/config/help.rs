@@ -45,7 +45,7 @@ pub(super) fn help() -> String {
     }
     section(&mut text, "Refused, because ignoring them would cost security or data", |support| {
         match support {
-            // The help shows only the reason for a refusal. The advice after the semicolon is for error messages.
+            // `why` has the form "reason; advice". `--help` shows only the reason why the flag is refused.
             Support::Refused { why } => why.split("; ").next(),
             _ => None,
         }

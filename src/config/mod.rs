@@ -70,7 +70,7 @@ pub struct Config {
     pub name: String,
     /// Directory of all data.
     pub data_dir: PathBuf,
-    /// Whether `--data-dir` is set. Otherwise the directory follows from the name.
+    /// Whether `--data-dir` is set. Otherwise the data directory is named after the member.
     pub is_data_dir_given: bool,
     /// `--wal-dir`: the directory of the write-ahead log. `None` puts the log inside the data directory.
     pub wal_dir: Option<PathBuf>,

@@ -146,7 +146,7 @@ impl Environment {
             let Some((variable, value)) = self.take(flag) else { continue };
             if settings.is_set(flag.name) {
                 let name = flag.name;
-                // Unit files often set a flag to the value of its variable. That needs no warning.
+                // Do not warn if a flag and its environment variable agree: systemd units often have `--name=${ETCD_NAME}`.
                 if settings.text(name) == value {
                     continue;
                 }
@@ -161,7 +161,7 @@ impl Environment {
                 settings.set(flag, &value, Origin::Environment(variable))?;
             }
         }
-        // Warn of each unknown variable by its name only: its value may be a secret.
+        // Warn of each unknown `ETCD_` environment variable by its name only: its value may be a secret.
         for name in self.names() {
             let flag = name["ETCD_".len()..].to_ascii_lowercase().replace('_', "-");
             let nearest = names::nearest(&flag).filter(|known| names::is_misspelt(&flag, known));

@@ -173,7 +173,7 @@ impl Settings {
         if self.path(trusted).is_some() {
             return Some(format!("--{trusted} replaces it"));
         }
-        // Without TLS, `ca-file` is refused only on the command line. As in etcd, it is ignored in a variable or a file.
+        // Without TLS, ignore the removed flag `ca-file` in a variable or a file, as etcd does. Refuse it on the command line.
         let is_flag = self.values.get(name)?.origin == Origin::CommandLine;
         let has_tls = self.path(certificate).is_some() || self.text(auto) == "true";
         (!is_flag && !has_tls).then(|| format!("there is no TLS without --{certificate}"))

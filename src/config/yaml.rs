@@ -30,7 +30,7 @@ pub(super) enum Value {
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) key: String,
-    /// Line of the key.
+    /// The line number of this map entry's key in the YAML text.
     pub(super) line: usize,
     pub(super) node: Node,
 }

@@ -22,8 +22,8 @@ pub(crate) type Checked<T> = Result<T, Box<Damage>>;
 /// Remaining budget, in pages, for verifying the checksums of pages that were verified before.
 static RECHECKS: AtomicI64 = AtomicI64::new(0);
 
-/// Lets the next reads verify this many pages again: a page can change, for example when the kernel reads it from the disk again.
-/// Verifying at every read would double the cost of a look-up under full load, so the caller renews this budget at intervals.
+/// Sets how many already verified pages the next reads verify again; call it at intervals. A mapped page can change when the
+/// kernel reloads it from disk, but verifying its checksum at every read would double the cost of a look-up under full load.
 pub fn allow_rechecks(pages: u32) {
     RECHECKS.store(pages.into(), Relaxed);
 }
@@ -132,8 +132,8 @@ impl Blob {
         bytes.ok_or_else(|| self.damage(range.start, "a reference beyond the end of the file"))
     }
 
-    /// Reads `range` of the blob's data. Verifies a page's checksum at its first read, and at later ones while the budget for
-    /// [rechecks](allow_rechecks) lasts.
+    /// Reads `range` of the blob's data. Verifies a page's checksum at its first read, and at as many repeated reads as
+    /// [`allow_rechecks`] allows.
     #[inline]
     pub(crate) fn get(&self, range: Range<usize>) -> Checked<&[u8]> {
         let bytes = self.unverified(range.clone())?;
@@ -156,7 +156,7 @@ impl Blob {
         word.is_none_or(|word| word.load(Relaxed) >> (page % 64) & 1 != 0)
     }
 
-    /// Bytes of the body that are about to be copied. Their pages are verified even if they were read before.
+    /// Reads `range` of the blob's data for copying. Verifies the checksums of all its pages, even those verified before.
     pub(crate) fn verified(&self, range: Range<usize>) -> Checked<&[u8]> {
         let bytes = self.unverified(range.clone())?;
         if self.file.is_some() {

@@ -15,7 +15,8 @@ use crate::run::Entry;
 
 const SMALL_TABLES_BYTES: usize = 32 << 20;
 
-/// Hashes a change, to compare index and history. `previous` is the version that it replaces, unless that is compacted.
+/// Hashes a change; the sums of these hashes must be equal in the index and the history. `previous` is the key's previous change,
+/// unless that is compacted.
 fn hash(entry: &Entry<'_>, previous: Option<ChangeId>) -> u64 {
     let mut hasher = twox_hash::XxHash64::with_seed(0);
     (entry.key, entry.id, entry.is_live, entry.payload, previous).hash(&mut hasher);
@@ -40,7 +41,7 @@ impl Reader {
         self.blobs().flat_map(pages).map(|damage| *damage).take(most).collect()
     }
 
-    /// Verifies the checksums of the tables' files, unless they are large, so that a start can report damage as an error.
+    /// Verifies the files of the tables (leases, users and so on) if they are small, so that `Store::open` can report damage.
     pub fn verify_small_tables(&self) -> Result<(), Box<Damage>> {
         let mut blobs = self.tables.runs.iter().map(|run| &run.blob);
         if blobs.clone().map(Blob::len).sum::<usize>() > SMALL_TABLES_BYTES {
@@ -89,8 +90,8 @@ impl Reader {
     }
 }
 
-/// Checks that each index entry's `was_live` equals `is_live` of the key's next older entry, and that `accepts` returns true.
-/// `accepts` gets the entry, whether it is the newest of its key, and that older entry.
+/// Checks that each index entry agrees with its key's previous entry on whether the key existed between them. Also fails if
+/// `accepts(entry, is_newest_of_its_key, previous_entry)` returns false.
 fn chains<'a>(
     index: &'a Index,
     mut accepts: impl FnMut(Entry<'a>, bool, Option<Entry<'a>>) -> bool,
@@ -108,7 +109,8 @@ fn chains<'a>(
     Ok(())
 }
 
-/// Checks a history segment. Subtracts its kept changes' hashes from the index's `sum`, and adds their sizes to `kept_bytes`.
+/// Checks a history segment. For each change that is not compacted, adds its size to `kept_bytes` and subtracts its hash from
+/// `sum`, the total of the index entries' hashes.
 fn check_part(
     part: &Part,
     compacted_before: u64,
@@ -128,7 +130,7 @@ fn check_part(
         }
         *kept_bytes += cost(record.len(), change.key.len());
         let (key, id, is_live) = (change.key, change.id, change.is_live);
-        // Leave out a deletion at the compacted revision: the history keeps it, but the index may have dropped it.
+        // Do not compare a deletion at the compacted revision with the index: only the history is certain to keep it.
         if is_live || id.revision + 1 != compacted_before {
             let entry = Entry { key, id, is_live, was_live: false, payload: change.head };
             let previous = change.previous.filter(|_| id.revision >= compacted_before);

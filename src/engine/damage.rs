@@ -30,7 +30,7 @@ pub fn observe(observer: Observer) {
     OBSERVER.get_or_init(|| observer);
 }
 
-/// Unwraps the result of a read that cannot return an error. Damage goes to the observer's `stuck`, or panics.
+/// Unwraps a read for a caller that cannot return an error. On damage, calls `Observer::stuck`, or panics if no observer is set.
 #[track_caller]
 pub(crate) fn insist<T>(read: Result<T, Box<Damage>>) -> T {
     read.unwrap_or_else(|damage| damage.abort())

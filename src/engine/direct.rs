@@ -12,7 +12,7 @@ use memmap2::MmapMut;
 use crate::blob::PAGE_BYTES;
 use crate::map::Read;
 
-/// The most direct reads in one call. `READ_BYTES_MAX` limits the size of each.
+/// The most `O_DIRECT` reads that are submitted to the kernel's AIO at once.
 const READS_MAX: usize = 128;
 const READ_BYTES_MAX: usize = 2 * PAGE_BYTES;
 

@@ -17,8 +17,8 @@ use crate::output::{Output, Role};
 
 /// The name of the manifest.
 pub const CHECKPOINT_FILE: &str = "checkpoint";
-/// Bytes of a new file that are written and flushed at a time, which bounds the delay of a log write. The page cache can keep an
-/// aligned write of this size as one huge page, which spares a look-up most of its TLB misses.
+/// Bytes of a new file that are written and flushed at a time, so that a raft log write never queues behind more at the disk. 2
+/// MiB is also a huge page: the page cache can keep each write as one, which reduces TLB misses when the file is read.
 const PIECE_BYTES: usize = if cfg!(test) { PAGE_BYTES } else { 2 << 20 };
 /// Calls of `Output::next_piece` between two checks whether writing a file was cancelled. Together they read about 32 MiB.
 const STEPS_AT_ONCE: usize = if cfg!(test) { 2 } else { 512 };
@@ -78,11 +78,12 @@ pub async fn is_tree<D: ReadDisk>(disk: &D) -> Result<bool, Failure> {
     };
     let beginning =
         disk.map(CHECKPOINT_FILE, 0..file.bytes.min(2 * PAGE_BYTES as u64)).map_err(&io)?;
-    // Look at both meta pages of the old tree format: either may be empty or torn. A manifest is never incomplete.
+    // A checkpoint in the old B+tree format begins with two meta pages. Check both, since one may be empty or torn.
     let pages: Vec<&[u8]> = beginning.as_ref().chunks(PAGE_BYTES).collect();
     let is_old = |page: &&[u8]| manifest::format(page).is_some_and(|format| format < FORMAT);
     let has_files = listed.iter().any(|file| file_number(&file.name).is_some());
-    // Look for a manifest's trailer: if a manifest with a damaged format number passed for a tree, its files would be deleted.
+    // A file that ends with the engine's trailer is a manifest, even if damage makes its format number look like an old B+tree's.
+    // Mistaking it for a B+tree would delete the data files that it lists.
     let last = disk.map(CHECKPOINT_FILE, file.bytes.saturating_sub(64)..file.bytes).map_err(&io)?;
     if has_files && crate::blob::body_bytes(last.as_ref()).is_some() {
         return Ok(false);
@@ -104,8 +105,8 @@ pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loa
     let Some(own) = load(name)? else { return Ok(None) };
     let newer = manifest::format(own.bytes()).filter(|found| *found > FORMAT);
     let own = Blob::of_file(disk.path(name), 0, own);
-    // Trust a higher format number in the manifest unless its first page has a wrong checksum: damage may have changed the
-    // number. Later formats with the same trailer keep the page checksums.
+    // A higher format number means a later release, unless the checksum of the manifest's first page is wrong: then it is damage.
+    // This relies on later formats keeping the page checksums as long as this release can parse the file's trailer.
     if let Some(found) = newer.filter(|_| !own.as_ref().is_ok_and(|it| it.verified(0..1).is_err()))
     {
         return Err(Failure::Newer { file: disk.path(name), found });
@@ -244,7 +245,7 @@ pub(crate) async fn commit<D: Disk>(disk: &D, draft: &str, name: &str) -> Result
     disk.sync_directory().await.map_err(&io)
 }
 
-/// Goes back to the tree format of earlier releases: makes `draft` the checkpoint, durably, and removes the engine's files.
+/// Durably makes the file `draft`, a B+tree in the format of earlier releases, the checkpoint. Then removes the engine's files.
 pub async fn replace<D: Disk>(disk: &D, draft: &str) -> Result<(), Failure> {
     commit(disk, draft, CHECKPOINT_FILE).await?;
     remove_files(disk).await

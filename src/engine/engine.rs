@@ -11,7 +11,7 @@ use crate::plan::Plan;
 use crate::reader::{RECORD_BYTES, Reader, Snapshot, Statistics};
 use crate::run::Entry;
 
-/// The compaction revision for the unversioned tables: their merges keep only the newest entry of each key.
+/// The compacted revision for merging tables without history, such as leases: each key keeps only its newest entry.
 pub(crate) const ALL_FOLDED: u64 = u64::MAX;
 /// Approximate size of an index entry without its key and payload.
 const ENTRY_BYTES: usize = 14;
@@ -32,7 +32,7 @@ pub struct InsertionPoint {
     position: usize,
     /// The key's newest change, if it is live.
     previous: Option<ChangeId>,
-    /// The engine's last change at the time of the look-up, to detect a stale insertion point.
+    /// The engine's newest change when this insertion point was computed. Any later change makes the point stale.
     after: Option<ChangeId>,
 }
 
@@ -65,7 +65,7 @@ impl Engine {
         engine
     }
 
-    /// Caches key look-ups that were made in advance, in any snapshot, until the next `adopt` or [`Engine::publish`].
+    /// Caches key look-ups that were done in advance on a snapshot. They are kept until the next `adopt` or [`Engine::publish`].
     pub fn adopt(&mut self, found: Found) {
         self.data.keys.adopt(found, self.data.history.compacted_before);
     }
@@ -79,8 +79,8 @@ impl Engine {
         (InsertionPoint { position, previous, after }, entry)
     }
 
-    /// Adds a version of `key`. `place` comes from [`Engine::place`]. `id` must be after all changes, and after the compacted
-    /// revision. `head` is the version's metadata. The index gets a copy of it, so it should be short.
+    /// Adds a version of `key`. `place` comes from [`Engine::place`]. `id` must be after all existing changes and the compacted
+    /// revision. `head` is the version's metadata, which should be short because it is also copied into the index.
     #[inline]
     pub fn put(
         &mut self,

@@ -95,7 +95,8 @@ impl Manifest {
             .ok_or_else(|| blob.damage(0, "the list of files is invalid"))
     }
 
-    /// Builds a reader from `blobs`, the files that the manifest `own` lists. Skips a damaged file if `on_damage` returns `Ok`.
+    /// Builds a reader from `blobs`, the files that this manifest lists. `own` is the manifest's file, for error messages. Skips
+    /// a damaged file if `on_damage` returns `Ok`.
     pub(crate) fn assemble(
         &self,
         own: &Blob,

@@ -19,7 +19,7 @@ const LARGE_BYTES: usize = 1 << 20;
 static UNMAPPER: LazyLock<mpsc::Sender<Mmap>> = LazyLock::new(|| {
     let (sender, mappings) = mpsc::channel();
     let thread = std::thread::Builder::new().name("urd-unmap".to_owned());
-    // Ignore a failed spawn: sends on the channel then fail, so each sender unmaps its file itself.
+    // If the background thread for `munmap` cannot start, each thread that drops a mapping unmaps it itself.
     thread.spawn(move || mappings.into_iter().for_each(drop)).ok();
     sender
 });
@@ -65,8 +65,8 @@ impl Map {
     #[allow(unsafe_code)]
     pub(crate) fn is_cached(&self, offset: usize) -> bool {
         let (page, mut state) = (&self.bytes()[offset..][..1], 1_u8);
-        // SAFETY: the address is mapped, and the kernel writes one byte for one page. It refuses an address that does not begin
-        // one of its pages.
+        // SAFETY: `page` is mapped. `mincore` is asked about one page, so it writes one byte, to `state`. It fails if the address
+        // is not page-aligned.
         unsafe { libc::mincore(page.as_ptr().cast_mut().cast(), 1, &raw mut state) };
         state & 1 != 0
     }
@@ -82,7 +82,8 @@ impl Map {
 
 impl Drop for Map {
     fn drop(&mut self) {
-        // Close the descriptor first: the last reference to a deleted file frees its blocks, which is the unmap thread's work.
+        // Close the `O_DIRECT` descriptor before a background thread unmaps the file. Dropping the last reference to a deleted
+        // file frees its blocks, which must not stall this thread.
         self.direct.take();
         if let Some(map) = self.map.take().filter(|map| map.len() >= LARGE_BYTES) {
             UNMAPPER.send(map).ok();

@@ -19,7 +19,7 @@ pub async fn open<D: Disk>(disk: &D) -> Result<Engine, Failure> {
     disk.sync_directory().await.map_err(&io)?;
     let mut engine = read(disk).await?;
     if engine.plan.checkpoint == 0 {
-        // Without a manifest, keep any data files until the next checkpoint, so that the caller can notice a lost manifest.
+        // Data files without a manifest show the caller that the manifest was lost, so keep them until the next checkpoint.
         for file in disk.list().await.map_err(&io)? {
             if let Some((role, number)) = parse(&file.name) {
                 let id = FileId { number, bytes: file.bytes, fingerprint: 0 };

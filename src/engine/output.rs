@@ -72,13 +72,13 @@ impl Output {
         Self::new(Role::History, number, Source::Rewrite(Rewrite::new(parts)), estimate)
     }
 
-    /// Does one short step of producing the file. Returns an offset and the next bytes: a multiple of `unit` (possibly none), or
-    /// the rest of the file. `None` after the last piece.
+    /// Produces the next piece of a new data file, with its offset. Each piece but the last is a multiple of `unit` bytes long,
+    /// and may be empty, since a call does only a little work. `None` after the last piece.
     pub(crate) fn next_piece(&mut self, unit: usize) -> Checked<Option<(u64, Vec<u8>)>> {
         if self.is_complete {
             return Ok(None);
         }
-        // Fill the buffer only slightly beyond `unit` bytes: the excess must be copied to the file's next piece.
+        // Fill the buffer only slightly beyond `unit` bytes: whole units are returned, and the excess must be copied.
         let missing = unit - self.body.len() + unit.min(STEP_BYTES) / 16;
         self.body.reserve(missing + 2 * PAGE_BYTES);
         let bytes = missing.min(STEP_BYTES);

@@ -20,18 +20,18 @@ pub(crate) struct Running {
     pub(crate) runs: Vec<Arc<Run>>,
     pub(crate) role: Role,
     pub(crate) is_canceled: Arc<AtomicBool>,
-    /// Whether all keys were cleared after this background job began. If so, its output for history and key index is discarded.
+    /// Whether the engine dropped its whole history and key index during this job. New files for either are then discarded.
     pub(crate) is_stale: bool,
 }
 
 /// The steps of a defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Defragmentation {
-    /// Defragmentation, step 1: a checkpoint that begins after job number `after` writes the data in memory to files.
+    /// Defragmentation, step 1: write the data in memory to files. Ends with a checkpoint whose job number is above `after`.
     Flush { after: u64 },
-    /// Defragmentation, step 2: the files with numbers below `before` are merged and rewritten.
+    /// Defragmentation, step 2: copy the kept data of the old files, those with numbers below `before`, to new files.
     Copy { before: u64 },
-    /// Defragmentation, step 3: a checkpoint that begins after job number `after` deletes the replaced files.
+    /// Defragmentation, step 3: delete the old files. Ends with a checkpoint whose job number is above `after`.
     Commit { after: u64 },
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct Plan {
     pub(crate) obsolete: Vec<(Role, FileId)>,
     pub(crate) deleting: usize,
     pub(crate) defragmentation: Option<Defragmentation>,
-    /// Whether the search for a merge or rewrite can be skipped: the last one found none, and no job has finished since.
+    /// Whether the last search for files to merge or rewrite found none, and no job has finished since. Saves a new search.
     pub(crate) is_settled: bool,
     /// Whether a compaction goes before a due checkpoint. The two alternate, so that neither starves.
     pub(crate) is_compaction_next: bool,
@@ -73,7 +73,7 @@ impl Plan {
         self.obsolete.extend(blob.file().map(|file| (role, file)));
     }
 
-    /// Schedules the history and key index files of `data` for deletion. The running jobs' output for them will be discarded.
+    /// Schedules the history and key index files of `data` for deletion. Such files from jobs still running are discarded, too.
     pub(crate) fn abandon(&mut self, data: &Reader) {
         data.keys.runs.iter().for_each(|run| self.retire(Role::Keys, &run.blob));
         data.history.parts().for_each(|part| self.retire(Role::History, &part.segment.blob));

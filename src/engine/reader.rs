@@ -76,7 +76,7 @@ impl Reader {
         Cursor::new(&self.tables, key, None)
     }
 
-    /// A cursor over the records from `key` to before `end`. It does not search the deleted records after `end`.
+    /// A cursor over the unversioned tables in `key..end`. The bound saves it from scanning tombstones beyond `end`.
     pub fn cursor_in(&self, key: &[u8], end: Vec<u8>) -> Cursor<'_> {
         Cursor::new(&self.tables, key, Some(end))
     }
@@ -101,8 +101,7 @@ impl Reader {
         Keys::before(&self.keys, end, until)
     }
 
-    /// The changes that no compaction has removed, sorted by key from `from` on, the newest first. Unpublished ones may be
-    /// missing.
+    /// All uncompacted versions of the keys from `from` on, sorted by key, each key's newest first. May miss unpublished ones.
     pub fn versions(&self, from: &[u8]) -> impl Iterator<Item = Entry<'_>> {
         let (compacted_before, mut folded_key) = (self.history.compacted_before, None);
         merged(&self.keys, from).filter(move |entry| {
@@ -116,8 +115,9 @@ impl Reader {
         self.keys.count(from, to)
     }
 
-    /// Continues `count` of the keys in `range` that existed just after the change `until`. `None` if it pauses, after `budget`
-    /// index entries. Besides the range's ends, it reads only leaves with creations or deletions both before and after `until`.
+    /// Counts the keys in `range` that existed just after the change `until`. `None` once `budget` index entries are read: call
+    /// it again with the same `count`. It uses stored sums, and reads an index leaf only if the range begins or ends there, or if
+    /// the leaf has creations or deletions both before and after `until`.
     pub fn count_at(
         &self,
         count: &mut Count,
@@ -138,8 +138,7 @@ impl Reader {
         self.history.find(id).map(|(records, index)| insist(records.read(index)).0)
     }
 
-    /// The encoded history record `id`, for the [`Salvage`](crate::Salvage) of a damaged store. `None` if missing or damaged
-    /// here.
+    /// The encoded history record `id`, for repairing another member's damaged copy. `None` if it is missing or damaged here too.
     pub fn record(&self, id: ChangeId) -> Option<&[u8]> {
         self.history.record(id)
     }
@@ -149,7 +148,8 @@ impl Reader {
         self.history.changes(from)
     }
 
-    /// Adds overwritten or deleted versions of keys to `replaced`, reading `budget` bytes of history. True once it is complete.
+    /// Scans about `budget` more bytes of history for overwritten or deleted key versions, and adds them to `replaced`. Returns
+    /// true once the scan is complete.
     pub fn collect_replaced(&self, replaced: &mut Replaced, budget: &mut usize) -> bool {
         replaced.collect(&self.history, budget)
     }
@@ -164,7 +164,7 @@ impl Reader {
         self.history.compacted_before.checked_sub(1)
     }
 
-    /// Bytes of the changes that no compaction has marked as dead, and of the records in the tables.
+    /// Bytes of the changes that no compaction has marked as dead, plus those of unversioned records such as leases and users.
     pub fn bytes_in_use(&self) -> u64 {
         self.history.kept_bytes + self.table_bytes
     }
@@ -183,7 +183,7 @@ impl Reader {
         }
     }
 
-    /// Looks up a few dozen keys in the index as one batch. [`Engine::adopt`](crate::Engine::adopt) caches the result for writes.
+    /// Looks up a few dozen keys in the index as one batch. Pass the result to `Engine::adopt` to speed up writes of these keys.
     pub fn look_up<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, from: Residence) -> Found {
         self.keys.look_up(keys, from)
     }
@@ -215,7 +215,7 @@ impl Reader {
     }
 }
 
-/// The entries of all runs of an index from `from` on, sorted by key, the newest first.
+/// Iterates over the entries of all runs of `index`, from the key `from` on: sorted by key, each key's newest entry first.
 pub(crate) fn merged<'a>(
     index: &'a Index,
     from: &[u8],

@@ -22,7 +22,7 @@ use crate::staging::Incoming;
 /// Intact copies of damaged records from other members, as [`Reader::record`] returns them.
 pub type Replacements = BTreeMap<ChangeId, Vec<u8>>;
 
-/// The history and the tables of a damaged directory, opened without the key index, from which the store can be rebuilt.
+/// The data from which a damaged store is rebuilt: its history and its tables (leases, users and so on), but not its key index.
 #[derive(Clone)]
 pub struct Salvage {
     data: Arc<Reader>,
@@ -138,17 +138,18 @@ fn copy_part(part: &Part, replacements: &Replacements, engine: &mut Engine) -> C
     Ok(())
 }
 
-/// Whether `other`, fetched from a peer, is a copy of damaged record `index`. The id used to fetch it may be damaged too.
+/// Whether a peer's record `other` is a copy of the damaged record `index`. A damaged change id would have fetched a wrong one.
 fn is_same(part: &Part, index: usize, other: &[u8]) -> bool {
     let (blob, records): (&Blob, _) = (&part.segment.blob, part.segment.records());
     let is_id_sound = part.segment.places_of_id(index).all(|it| blob.verified(it).is_ok());
     let own = records.range(index).and_then(|range| blob.unverified(range)).unwrap_or_default();
-    // Accept the peer's copy if its 4-byte checksum (of id and contents) or its contents equal those of the damaged record.
+    // A record is a 4-byte checksum and its contents. If the change id may be damaged, one of the two must match the peer's copy.
     let halves = own.split_at_checked(4).zip(other.split_at_checked(4));
     is_id_sound || halves.is_some_and(|(own, other)| own.0 == other.0 || own.1 == other.1)
 }
 
-/// Copies the unversioned tables from `key` on until `engine` needs a checkpoint. Returns the next key, or `None` at the end.
+/// Copies the records of leases, users and other tables, from `key` on, until `engine` needs a checkpoint. Returns the key to
+/// continue at, or `None` at the end.
 fn copy_tables(data: &Reader, key: &[u8], engine: &mut Engine) -> Option<Vec<u8>> {
     for (key, value) in data.cursor_at(key) {
         if engine.is_full() {

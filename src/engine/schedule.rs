@@ -67,7 +67,7 @@ impl Reader {
         let (index, folded) = self.index(role);
         let inputs = index.runs[runs.clone()].to_vec();
         let (bytes, entries) = sizes(&inputs);
-        // Estimate the merged file's size on the low side: assume that all obsolete index entries are in the merged runs.
+        // Estimate the merged file's size optimistically: assume that this merge drops every obsolete entry of the whole index.
         let garbage = sizes(&index.runs).1.saturating_sub(self.kept(role));
         let estimate = bytes / entries.max(1) * entries.saturating_sub(garbage);
         let merge = Merge::new(inputs, folded, runs.start > 0);
@@ -87,7 +87,7 @@ impl Reader {
         let is_worth = if role == Role::Keys {
             3 * sizes(&index.runs).1.saturating_sub(self.history.kept) >= sizes(old).1
         } else {
-            // Table records differ too much in size for a count of entries, so compare bytes.
+            // For tables (leases, users, v2), measure garbage in bytes rather than entries: their records vary widely in size.
             2 * old.iter().map(|run| run.blob.len() as u64).sum::<u64>()
                 >= 3 * self.table_bytes + 4096
         };
@@ -101,7 +101,7 @@ fn sizes(runs: &[Arc<Run>]) -> (u64, u64) {
     (sum(|run| run.blob.len() as u64), sum(|run| run.footer.entries))
 }
 
-/// Whether merging these runs may drop or combine anything.
+/// Whether a merge of `runs` can gain anything: there are several, or the only one is not compacted up to revision `folded` yet.
 fn can_shrink(runs: &[Arc<Run>], folded: u64) -> bool {
     match runs {
         [run] => run.footer.folded < folded && run.footer.folded <= run.footer.newest,
@@ -244,7 +244,8 @@ impl Engine {
         }
         if let Some(compacted) = compacted.filter(|_| !job.is_stale) {
             finished.removed = compacted.changes;
-            // Drop the cached look-ups: after a compaction, merges may remove deletions that the cache has not seen.
+            // Drop the cached key look-ups. Merges may now remove a key's deletion, and a look-up from before that deletion would
+            // then show the key as live.
             self.data.keys.found = None;
             for part in compacted.install(&mut self.data.history) {
                 self.plan.retire(Role::History, &part.segment.blob);

@@ -13,7 +13,8 @@ use crate::reader::Reader;
 use crate::schedule::Wanted;
 
 pub(crate) const INCOMING_FILE: &str = "checkpoint.staged";
-/// A file's generation is its number shifted right by this many bits. Staged files get a new one, so no file names collide.
+/// The bits of a file number from this one up are its generation. A staged store gets a new generation, so that its file names
+/// cannot collide with those of the running store.
 const GENERATION_SHIFT: u32 = 40;
 
 pub(crate) struct Staging<D: Disk> {
@@ -86,11 +87,11 @@ impl<D: Disk> Incoming<D> {
         read_named(&self.0.disk, INCOMING_FILE).await
     }
 
-    /// Replaces the checkpoint durably, and opens the new one. No job of the former engine may be under way. Its snapshots stay
-    /// readable.
+    /// Durably replaces the current checkpoint with the staged store, and opens it. The old engine must have no background job
+    /// running. Snapshots of the old engine stay readable.
     ///
     /// # Errors
-    /// It is not known which of the two checkpoints a start would find, so the process must end.
+    /// After an error the process must end, because either the old or the new checkpoint may be on disk.
     pub async fn install(self) -> Result<Engine, Failure> {
         directory::commit(&self.0.disk, INCOMING_FILE, CHECKPOINT_FILE).await?;
         open(&self.0.disk).await

@@ -24,7 +24,7 @@ const MAGIC: [u8; 8] = *b"urd-data";
 const HEAD_BYTES: usize = 32;
 /// The file kind of the manifest in a chunk's header. Data files have 0 to 2.
 const MANIFEST: u32 = 3;
-/// Size limit of a manifest, which the receiver holds in memory. It fits the compaction bitmaps of eight billion changes.
+/// Size limit of a received manifest, which is held in memory. With one "is compacted" bit a change, eight billion changes fit.
 const MANIFEST_BYTES_MAX: usize = 1 << 30;
 
 pub struct Export {
@@ -33,7 +33,7 @@ pub struct Export {
     manifest: Manifest,
     /// Number of the snapshot's files that are completely exported.
     files: usize,
-    /// The unsent output of the current file: the file's kind, the offset in the file, and the bytes.
+    /// The next data to send of the snapshot file that is being exported: the file's kind, the offset in the file, and the bytes.
     ready: (u32, u64, VecDeque<u8>),
     is_ended: bool,
     /// Most bytes of file contents in one chunk.

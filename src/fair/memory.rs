@@ -20,7 +20,7 @@ pub struct Memory {
     used: AtomicUsize,
     /// Bytes reserved for the decoded form of requests: the sum of all [`Decoded`] reservations.
     decoded: AtomicUsize,
-    /// The part of `used` that calls hold until they end: see [`Held::until_the_end`].
+    /// The part of the used memory that is freed only when its calls end, such as the keys of a sorted range.
     in_calls: AtomicUsize,
     /// Number of large reads that are queued for CPU time, or for memory.
     waiting: AtomicUsize,
@@ -89,8 +89,9 @@ impl Memory {
         }
     }
 
-    /// Whether large reads must pause until clients have read responses. Unsent responses may always use a quarter of the budget,
-    /// however much running calls hold. Otherwise those calls would pause forever, and never free their memory.
+    /// Whether large reads must pause until clients have read responses: the budget is used up, and at least a quarter of it can
+    /// be freed before any call ends. Without the second condition, reads could wait forever for memory that they hold
+    /// themselves.
     pub fn is_exhausted(&self) -> bool {
         let (used, budget) = (self.used(), self.budget());
         used >= budget && used.saturating_sub(self.in_calls.load(Relaxed)) >= budget / 4
@@ -153,7 +154,8 @@ impl Held {
         }
     }
 
-    /// Charges `bytes` in total to the budget. Returns false, and counts a refusal, if the charge grew and memory is scarce.
+    /// Sets the memory that this connection or read holds to `bytes`. Returns false, and counts a refused request, if that is an
+    /// increase and three quarters of the memory budget are used.
     #[must_use]
     pub fn try_set(&mut self, bytes: usize) -> bool {
         let before = self.counted;
@@ -172,8 +174,8 @@ impl Drop for Held {
     }
 }
 
-/// A reservation of memory for the decoded form of a request. Dropping it gives the memory back. It is not part of
-/// [`Memory::used`]: large reads wait for that number to fall, so a request would wait for itself.
+/// A reservation of memory for a decoded request, released on drop. It does not count in [`Memory::used`]: large reads pause
+/// while that is too high, so a read could wait forever for the memory that its request holds.
 #[derive(Debug)]
 pub struct Decoded {
     memory: Arc<Memory>,

@@ -29,7 +29,7 @@ pub struct Credit(usize);
 pub struct Turns {
     memory: Arc<Memory>,
     waiting: RefCell<Rounds<Waiting>>,
-    /// Wakes the scheduler's task, which sleeps while no large read waits for a turn.
+    /// Wakes the task that grants turns to large reads. It sleeps while none is queued.
     granter: RefCell<Option<Waker>>,
 }
 
@@ -82,7 +82,7 @@ impl Turns {
         if let Some(granter) = self.granter.borrow_mut().take() {
             granter.wake();
         }
-        // An error is ignored: the sender is only dropped when the shard ends.
+        // Waiting for a turn fails only when the shard ends, so the error is ignored.
         granted.await.ok();
     }
 
@@ -114,7 +114,7 @@ impl Turns {
         false
     }
 
-    /// Waits until some large read is queued. Only the scheduler's one task may call this.
+    /// Waits until a large read is queued for a turn. Only one task may call this, since only one waker is stored.
     pub async fn wanted(&self) {
         poll_fn(|context| {
             if !self.waiting.borrow().is_empty() {

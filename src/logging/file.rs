@@ -22,7 +22,7 @@ use super::options::Rotation;
 /// Format of the time in the name of a rotated file.
 const TIME: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 const COMPRESSED: &str = ".gz";
-/// Mode of a new file that the umask alone restricts.
+/// Mode of a new log file that all users may read and write, as far as the umask allows.
 pub(super) const SHARED: u32 = 0o666;
 /// Mode of a new file that only its owner may read.
 pub(super) const PRIVATE: u32 = 0o600;
@@ -66,7 +66,7 @@ impl LogFile {
     fn reopen_if_moved(&mut self) -> u64 {
         match fs::metadata(&self.path) {
             Ok(metadata) if identify(&metadata) == self.id => return metadata.len(),
-            // Without permission for the directory, keep writing to the open file.
+            // If the log's path cannot be checked, for example for lack of permission, keep writing to the open file.
             Err(error) if error.kind() != io::ErrorKind::NotFound => {}
             _ => {
                 if let Ok((file, id)) = open(&self.path, self.mode) {
@@ -77,8 +77,8 @@ impl LogFile {
         self.file.metadata().as_ref().map_or(0, Metadata::len)
     }
 
-    /// Renames the log file, and creates a new one with the same owner and permissions. A log with the mode `PRIVATE` does not
-    /// inherit permissions that give all users access.
+    /// Renames the log file, and creates a new one with the same owner and permissions. Exception: a private log (mode 0600) gets
+    /// that mode again if the old file was accessible to all users.
     fn rotate(&mut self, is_local_time: bool) -> io::Result<()> {
         let before = self.file.metadata()?;
         let mut now = SystemTime::now();
@@ -102,7 +102,7 @@ impl LogFile {
 }
 
 impl Write for LogFile {
-    /// Writes as many whole lines as fit in the file.
+    /// Writes as many whole lines as fit within the log file's size limit. Rotates the file first if no line fits.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let size = self.reopen_if_moved();
         let Some(Rotating { rotation, clean }) = &self.rotation else {

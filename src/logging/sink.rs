@@ -24,14 +24,12 @@ impl Sink {
         Self { output, lost: 0, error: None, is_in_line: false }
     }
 
-    /// Opens a file for lines that are not part of the log, such as those of the audit log. It is rotated like log files. If it
-    /// is missing, it is created so that only its owner may read it.
+    /// Opens an output file apart from the server's log, such as the audit log. Only its owner may read a newly created file.
     pub fn open(path: &Path, rotation: Option<&Rotation>) -> io::Result<Self> {
         Ok(Self::new(Box::new(LogFile::open(path, rotation, PRIVATE)?)))
     }
 
-    /// Writes `lines`. If lines are missing before them, it first writes a line that reports their number. Returns how many of
-    /// `lines` are lost.
+    /// Writes log lines, preceded by a notice if earlier ones were lost. Returns how many of `lines` could not be written.
     pub fn write(&mut self, lines: &[u8], lost_line: &LostLine) -> u64 {
         if self.lost > 0 {
             let mut line = lost_line(self.lost, self.error.as_ref());

@@ -15,7 +15,8 @@ use super::raft::LogSize;
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
 /// Log bytes after which a checkpoint begins. A restart replays up to this much, plus the log of an unfinished checkpoint.
 const CHECKPOINT_LOG_BYTES: usize = 24 << 20;
-/// Once merges have replaced this many bytes of files, a checkpoint is due after [`OBSOLETE_INTERVAL`] and deletes them.
+/// Only a checkpoint deletes the files that merges have replaced. From this many bytes of such files on, the next checkpoint is
+/// due [`OBSOLETE_INTERVAL`] after the previous one.
 const OBSOLETE_BYTES: u64 = 1 << 20;
 const OBSOLETE_INTERVAL: Duration = Duration::from_secs(5);
 /// Proposals are throttled when the changes in memory would fill this many checkpoints.
@@ -40,7 +41,7 @@ impl Checkpoints {
         Self { entries, heap_bytes: heap_bytes.max(1), begun: None, not_before: None }
     }
 
-    /// Whether a checkpoint should begin. After a full disk it is retried early, so that the member notices new free space.
+    /// Whether a checkpoint should begin. One that found the disk full is retried on a timer, to notice when space is freed.
     pub(super) fn is_due(&mut self, now: Instant, since: LogSize, sizes: &Statistics) -> bool {
         let elapsed = now.duration_since(*self.begun.get_or_insert(now));
         let is_due = since.bytes >= CHECKPOINT_LOG_BYTES

@@ -46,7 +46,7 @@ impl Requests {
     }
 }
 
-/// The member's side of [`Requests`]: runs one defragmentation at a time.
+/// Runs the defragmentations that the shards have requested, one at a time.
 pub(super) struct Defragmentation {
     requests: Arc<Requests>,
     /// When the running defragmentation began, and the number of the newest request that it serves.

@@ -24,7 +24,7 @@ pub(super) enum Client {
         shard: usize,
         key: Key,
     },
-    /// Another member: the number of its call, and the position of the lease request in that call.
+    /// A follower that has forwarded a list of lease requests: the list's key in `Leases::calls`, and this request's position.
     Peer {
         call: usize,
         position: usize,
@@ -47,7 +47,8 @@ pub(super) struct Leases {
     forwarded: Slab<(usize, Vec<Key>)>,
 }
 
-/// The error for a lease request that timed out. A client that requires a leader gives up its leases only on `NoLeader`.
+/// The error for a lease request that timed out: `NoLeader` if there is no leader, because a client that uses etcd's "require
+/// leader" option gives up its leases only on that error.
 #[must_use]
 pub fn timeout_error(has_leader: bool) -> Unavailable {
     if has_leader { Unavailable::TimedOut } else { Unavailable::NoLeader }
@@ -78,7 +79,7 @@ impl Leases {
         }
     }
 
-    /// Passes lease requests that a follower forwarded to the lessor. The caller must confirm leadership after their arrival.
+    /// Gives the lessor a follower's lease requests. Call it only if a quorum has confirmed this leader since they arrived.
     pub(super) fn request_for_peer(
         &mut self,
         now: Instant,
@@ -143,7 +144,7 @@ impl Leases {
             (true, true) => changes.iter().for_each(|change| lessor.apply_change(now, *change)),
             (true, false) => {
                 let (term, view) = (driver.node().term(), driver.published());
-                // While this cluster mirrors an etcd cluster, etcd expires the leases, so the lessor is not promoted.
+                // Do not start the lessor while this cluster mirrors an etcd cluster: etcd decides when the leases expire.
                 let decides = view.mirror().is_none();
                 if decides && lessor.promote(now, term, view) {
                     self.term = term;

@@ -305,9 +305,9 @@ impl<W: World> Member<W> {
         self.membership.is_removed()
     }
 
-    /// Continues a stop after a pass. Returns how the member ended, once the stop is complete. A removed member waits until
-    /// other members know of its removal. If a signal stops it earlier, the result is [`End::Stopped`], since the others may
-    /// still need its data.
+    /// Advances the member's shutdown after a pass, and returns how the member ended once it is complete. A removed member waits
+    /// until its peers know of the removal. If a signal ends that wait, the result is [`End::Stopped`] instead of `End::Removed`,
+    /// since the peers may still need this member's data.
     pub fn stop(&mut self, is_signalled: bool) -> Option<End> {
         if self.stopping.drained < self.settings.shards {
             return None;
@@ -337,7 +337,7 @@ impl<W: World> Member<W> {
         std::mem::take(&mut self.stopping.needs_pass)
     }
 
-    /// Whether a stop has nothing left to wait for. Without a leader no request will get a response, so only the disk counts.
+    /// Whether a shutdown has no disk I/O or proposals to wait for. Proposals do not count without a leader or on a full disk.
     fn is_idle(&self) -> bool {
         let has_requests = !self.proposals.is_empty() || self.driver.pending_proposals() > 0;
         let is_hopeless =

@@ -34,7 +34,7 @@ pub(super) struct Membership {
     is_refused: bool,
     /// Membership changes of this member's clients that are not proposed yet.
     wanted: VecDeque<Change>,
-    /// Changes that were forwarded to the leader, each with its entry's context.
+    /// Membership changes forwarded to the leader, each with the `context` field that identifies its raft entry.
     forwarded: Slab<(Change, Bytes)>,
     /// Membership changes that followers have forwarded: the time of arrival, the request's id, and the entry's context.
     of_peers: VecDeque<(Instant, Ticket, Bytes)>,
@@ -148,7 +148,7 @@ impl Membership {
         }
     }
 
-    /// Without a leader, refuses changes that no leader would allow while so few members are connected.
+    /// While there is no leader, fails the queued membership changes that a leader would refuse for too few active members.
     fn refuse_hopeless_changes(
         &mut self,
         world: &impl World,
@@ -205,7 +205,7 @@ impl Membership {
         }
         let until = world.now() + settings.election_timeout;
         change.refused = Some((driver.node().term(), until));
-        // Queue the refused change at the front: it has waited longer than the changes that were not sent yet.
+        // Retry the membership change that the leader refused before all other queued ones: it has waited longest.
         self.wanted.push_front(change);
     }
 

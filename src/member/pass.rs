@@ -167,8 +167,8 @@ impl<W: World> Member<W> {
         }
     }
 
-    /// Updates the peer connections after a membership change. Delayed messages with the commit index are sent first, so that a
-    /// removed member still gets its message.
+    /// Updates the peer connections after a membership change. First sends the delayed raft messages that report the commit
+    /// index, so that a removed member learns of its removal before it is disconnected.
     fn update_peer_connections(&mut self) {
         self.world.send(self.notices.release_all());
         let view = self.driver.published();
@@ -338,7 +338,7 @@ impl<W: World> Member<W> {
         }
     }
 
-    /// Whether leases or nodes of v2 have expired that this pass has not proposed.
+    /// Whether there are expired leases or v2 nodes whose removal is not proposed yet.
     fn has_due_proposals(&mut self) -> bool {
         let now = self.world.now();
         let has_leases =
@@ -350,8 +350,8 @@ impl<W: World> Member<W> {
         has_leases || self.v2_expiry.wants_to_propose(now, self.world.unix_nanoseconds())
     }
 
-    /// Whether the thread should block for the next log write: one request is the only work, and writes are fast. A request that
-    /// arrives meanwhile loses nothing: a small write has to wait for the one before it anyway.
+    /// Whether the log shard should block during the next log write: one request is its only work, and writes are fast. This does
+    /// not delay a request that arrives meanwhile, since a small log write begins only after the previous one has ended.
     fn is_lone_request(&self) -> bool {
         self.proposals.has_one_request()
             && (self.driver.node().is_alone() || self.driver.node().leads())

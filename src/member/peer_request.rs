@@ -60,7 +60,7 @@ impl Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerRequest {
     Leases(Vec<LeaseRequest>),
-    /// Asks the leader to propose a membership change. The bytes are the entry's context: the proposal's id and its batch.
+    /// Asks the leader to propose a membership change. The bytes, a proposal id and a batch, become the raft entry's `context`.
     ChangeMembers(Bytes),
     /// The member with this id is under repair, and asks for data.
     Repair(MemberId, Wanted),
@@ -85,7 +85,7 @@ impl PeerRequest {
         }
     }
 
-    /// Decodes a peer's request. `None` if it is malformed, or of a kind that is served outside the member's passes.
+    /// Decodes a peer's request. `None` if it is malformed, or of a kind that `Member::pass` does not serve, such as `Hash`.
     pub fn decode(kind: Kind, body: Bytes) -> Option<Self> {
         match kind {
             Kind::Leases => decode_leases(body).map(Self::Leases),
@@ -118,7 +118,7 @@ impl PeerResponse {
 
 const PAIR_BYTES: usize = 9;
 
-/// Encodes lease requests or their responses. Each is a kind and a number.
+/// Encodes lease requests or their responses, each as a type byte and an `i64`: a lease id, or a TTL in seconds.
 fn encode_pairs(pairs: impl ExactSizeIterator<Item = (u8, i64)>) -> Bytes {
     let mut bytes = BytesMut::with_capacity(pairs.len() * PAIR_BYTES);
     for (kind, number) in pairs {

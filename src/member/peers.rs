@@ -41,7 +41,7 @@ impl Peers {
         (self.appended_entries, self.appended_bytes) = (0, 0);
     }
 
-    /// Whether the member's loop should run again at once: peer messages are left, and this pass could append entries.
+    /// Whether another pass should run at once: peer messages are still queued, and this pass made progress by appending entries.
     pub(super) fn has_more(&self) -> bool {
         self.appended_entries > 0 && !self.events.is_empty()
     }
@@ -54,7 +54,7 @@ impl Peers {
     ) -> Option<PeerEvent> {
         while let Some(event) = self.events.pop_front() {
             let PeerEvent::Message(message) = &event else { return Some(event) };
-            // Appends keep their order, even empty ones: if one overtook waiting entries, the leader would send those again.
+            // Even an empty `MsgAppend` queues after deferred ones: if it overtook them, the leader would resend their entries.
             let is_append = message.get_msg_type() == MessageType::MsgAppend;
             if message.entries.is_empty() && (self.waiting.is_empty() || !is_append) {
                 return Some(event);

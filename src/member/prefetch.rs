@@ -31,9 +31,10 @@ pub use crate::world::Prefetched;
 const PREFETCH_BYTES_PER_COMMAND: usize = 1 << 20;
 /// Most threads that prefetch the store's pages for one raft entry.
 const PARTS_MAX: usize = 16;
-/// Puts that one thread prefetches. It requests their pages together, which is cheaper than waking a thread for each page.
+/// Puts of a raft entry for which one thread prefetches the store's pages. A thread wake-up for each page would cost more.
 const PUTS_PER_PART: usize = 128;
-/// Most entries that are prefetched and not applied yet. Each takes memory, and its key look-ups save less as they age.
+/// Most raft entries that are prefetched and not applied yet. Each takes memory, and keys that were looked up far in advance save
+/// less work, since the store changes meanwhile.
 const ENTRIES_MAX: usize = 64;
 
 /// State of the prefetch for the leases that expire next.
@@ -82,8 +83,8 @@ impl Prefetch {
         driver.apply_queue().set_limit(Index(held.map_or(u64::MAX, |index| index.0 - 1)));
     }
 
-    /// Starts prefetch jobs for the unapplied raft entries. Returns true if an entry that waits for its prefetch needs no job:
-    /// the member's loop must then run again to apply it.
+    /// Starts prefetch jobs for the unapplied raft entries. Returns true if an entry was held back but has nothing to prefetch:
+    /// no job will wake the member, so it must run another pass to apply the entry.
     pub(super) fn start(
         &mut self,
         world: &impl World,
@@ -194,7 +195,8 @@ impl Entries {
 }
 
 fn read_part(view: &View, batch: Arc<Batch>, part: Range<usize>) -> Prepared {
-    // Only puts may bypass the page cache: other commands read the pages of their keys again when they are applied.
+    // Look keys up with direct I/O only if all requests are puts. Others read the same pages again when they are applied, and so
+    // need them in the page cache.
     let is_put = |it: &Command| matches!(it, Command::Put(_) | Command::CompressedPut(_));
     let are_puts = batch.commands()[part.clone()].iter().all(is_put);
     let from = if are_puts { Residence::DiskUncached } else { Residence::Disk };

@@ -28,7 +28,7 @@ pub(super) struct Priorities {
     /// Two samples of the commit index, an election timeout apart. A healthy voter must have reached the older one. The newer one
     /// has the time at which it was taken.
     marks: (Index, Option<(Index, Instant)>),
-    /// The number of recent leadership transfers by priority, and the time of the last one.
+    /// How often this member has recently transferred leadership because of `--leader-priority`, and when it last did.
     transfers: Option<(u32, Instant)>,
 }
 

@@ -74,7 +74,7 @@ impl Proposals {
         match writes {
             _ if self.queue.is_empty() => false,
             0 => true,
-            // If the local disk is stuck, allow one extra log write: followers that acknowledge it show that their disks work.
+            // If the local disk is stuck, exceed the limit by one write. The entry finds followers whose disks still work.
             _ if is_disk_stuck => writes <= limits::LOG_WRITES_IN_FLIGHT,
             _ => {
                 writes < limits::LOG_WRITES_IN_FLIGHT
@@ -105,8 +105,8 @@ impl Proposals {
         self.queue.push_front(queued);
     }
 
-    /// Dequeues the lease expiries and TTL updates, which may be wrong in a later term, with the batches joined to them. Returns
-    /// their submitters.
+    /// Dequeues every batch with a lease expiry or a TTL update from the lessor, whose decisions may be outdated after a change
+    /// of leader. Returns the submitters of all requests in those batches.
     pub(super) fn take_lessors(&mut self) -> Vec<Part> {
         self.take(|queued| queued.parts.iter().any(|part| matches!(part.owner, Owner::Lessor(_))))
     }
@@ -159,8 +159,8 @@ impl Proposals {
             return Ok(false);
         }
         let Some(queued) = self.join(settings.bounds) else { return Ok(false) };
-        // A follower forwards the batch, so it checks for log space only if its log is full: then it could not append the
-        // leader's entry, and would never learn the outcome.
+        // A leader needs log space for the batch. A follower only forwards it, but refuses it if its own log is full: it could
+        // not append the resulting entry, and so would never learn the outcome.
         let is_log_full = upkeep.space.is_log_full();
         let needs_space = driver.node().leads() || is_log_full;
         if needs_space && !driver.writer().has_space(1, queued.batch.byte_len()) {
@@ -184,8 +184,8 @@ impl Proposals {
         proposed.map(|()| true).map_err(|(unavailable, proposal)| (unavailable, proposal.parts))
     }
 
-    /// Requeues, at the front, proposals that a former leader did not commit. One with the member's own requests, such as a lease
-    /// expiry, may be wrong in a later term: its submitters are returned instead, to get an error.
+    /// Puts proposals that a former leader did not commit back at the front of the queue. Drops those with internal requests,
+    /// such as a lease expiry, which may be outdated by now. Returns the dropped ones' submitters, which must get an error.
     pub(super) fn requeue(&mut self, lost: Vec<Proposal>) -> Vec<Part> {
         let mut failed = Vec::new();
         for Proposal { parts, origin } in lost.into_iter().rev() {
@@ -212,7 +212,7 @@ impl Proposals {
         if self.paused_until.is_some_and(|until| now < until) {
             return true;
         }
-        // The current entry is not delayed: a new pause applies to the entry after it.
+        // If checkpoints lag, throttle writes: let this entry through, and start a pause that delays the next one.
         let pause = upkeep.checkpoints.pause(&driver.statistics());
         self.paused_until = pause.map(|pause| now + pause);
         false

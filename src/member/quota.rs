@@ -30,7 +30,7 @@ const WARNING_OVER: u64 = 75;
 const MARGIN: u64 = 20;
 /// Pause after a request to disarm the NOSPACE alarm, before the next one.
 const RETRY: Duration = Duration::from_secs(1);
-/// How long a NOSPACE alarm from before the start stays armed although the quota has free space.
+/// Least time for which a member keeps a NOSPACE alarm that it finds at startup despite free space, so that scripts can see it.
 const FOUND_ALARM: Duration = Duration::from_secs(60);
 
 impl Quota {
@@ -126,8 +126,8 @@ impl QuotaWatch {
     }
 }
 
-/// Whether this member is responsible for disarming the NOSPACE alarm of `member`. False for an id that was never a member: a
-/// client has raised that alarm.
+/// Whether this member should disarm the NOSPACE alarm of `member`: its own, or as leader that of a removed or disconnected
+/// member. An alarm with an id that no member ever had was raised by a client, and stays.
 fn disarms_for(
     world: &impl World,
     settings: &Settings,

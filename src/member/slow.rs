@@ -12,7 +12,7 @@ use crate::waiters::Origin;
 #[derive(Clone, Debug)]
 pub struct SlowEntry {
     entry: Bytes,
-    /// Number of requests in the slow entry that come before those of the shard that receives this copy.
+    /// Position of one shard's first request in the raft entry, which joins the batches of several shards.
     first: usize,
     stages: Stages,
 }
@@ -26,14 +26,14 @@ impl SlowEntry {
         Some((command.clone(), self.stages))
     }
 
-    /// A copy of the slow entry for the shard whose requests begin at the position `first` in it.
+    /// A copy for one shard's slow-request warnings. `first` is the position of that shard's first request in the raft entry.
     pub(super) fn starting_at(&self, first: usize) -> Box<Self> {
         Box::new(Self { first, ..self.clone() })
     }
 
     /// Keeps a raft entry for slow-request warnings, if it took over half of `slow_request` from being queued to being published.
     pub(super) fn of(origin: Origin, stages: Stages, slow_request: Duration) -> Option<Self> {
-        // Half of `slow_request` already counts as slow, since a request may also have waited in its shard before it was queued.
+        // Use half of the slow-request threshold: `took` omits the time before a request reached the log shard's queue.
         let took = stages.published.duration_since(origin.queued);
         let is_slow = took > slow_request / 2;
         is_slow.then_some(Self { entry: origin.entry, first: 0, stages })

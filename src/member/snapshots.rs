@@ -78,7 +78,8 @@ impl<D: Disk> Snapshots<D> {
         let Some(arrived) = self.arrived.take() else { return Ok(()) };
         let Arrived { message, incoming } = *arrived;
         if !driver.node().wants_snapshot(&message) {
-            // Pass the unneeded `MsgSnapshot` to raft, so that it responds to the leader. Skip one for a repair (`reject`).
+            // raft will not install this snapshot, but must see the message to respond to the leader. A message with `reject` set
+            // belongs to a repair, not to raft, and is dropped.
             if !message.reject {
                 driver.step(message)?;
             }

@@ -61,8 +61,8 @@ impl Stopping {
         leases: &mut Leases,
     ) -> bool {
         if !leases.lessor.leads() {
-            // Wait for the lessor's promotion, which follows once the entries of earlier leaders are applied. A mirror of another
-            // cluster has no TTLs to save.
+            // A new leader can save lease TTLs only after it has applied its predecessors' entries, so the shutdown waits. A
+            // cluster that is copying another cluster has no TTLs to save, and need not wait.
             return driver.published().mirror().is_some();
         }
         if !std::mem::replace(&mut self.has_saved_leases, true) {
@@ -92,8 +92,8 @@ impl Stopping {
         now >= until
     }
 
-    /// Whether the next start has little of the log to replay, or there was no time or space for a checkpoint. Orders one
-    /// checkpoint at most: a follower of a busy leader gets new entries all the while.
+    /// Whether the shutdown's final checkpoint is done, is unneeded, or was given up for lack of time or space. Requests at most
+    /// one checkpoint: a follower may keep receiving entries, so waiting until all of them are in one might never end.
     pub(super) fn has_last_checkpoint(
         &mut self,
         world: &impl World,

@@ -10,7 +10,7 @@ use super::write_times::WriteTimes;
 pub(super) struct Timings {
     pub(super) writes: WriteTimes,
     pub(super) commit: Commit,
-    /// Whether the member's thread has served reads since the previous pass. If so, it does not block for a log write.
+    /// Whether the log shard has served reads since the previous pass. If so, it avoids blocking log writes, which delay reads.
     pub(super) has_served_reads: bool,
     /// Deadline for applying entries in the current pass of the member's loop. No further slice of that work begins after it.
     pub(super) turns_until: Instant,
@@ -23,14 +23,14 @@ impl Timings {
     }
 }
 
-/// Measures how long committed entries wait until they are applied and published: for the rest of the pass (such as a slice
-/// of a compaction), and for pages that are prefetched. It is Urd's counterpart of a commit of etcd's backend, which delays
-/// all other requests; checkpoints delay none.
+/// Measures the time from the commit of raft entries until they are applied and published, including waits for prefetches. It is
+/// reported as `etcd_disk_backend_commit_duration_seconds`: like etcd's backend commit, and unlike a checkpoint, this time delays
+/// requests.
 #[derive(Default)]
 pub(super) struct Commit {
     /// Since when committed entries wait to be applied and published.
     since: Option<Instant>,
-    /// Time that the thread was blocked in log writes during the running measurement, from which it is subtracted.
+    /// Time spent in blocking log writes while committed entries waited to be published. It is excluded from the commit metric.
     writing: Duration,
     /// The index of the last raft entry that was applied and made visible to readers.
     published: Index,
@@ -58,8 +58,8 @@ impl Commit {
         self.writing += took;
     }
 
-    /// Returns how long committed entries have waited, now that those up to `applied` are visible to readers. The timer keeps
-    /// running if `applied` is unchanged and `may_wait` is set: the entries wait for a prefetch, or are partly applied.
+    /// Returns how long committed entries have waited to be published, and stops the timer. It keeps running if `applied` has not
+    /// advanced and `may_wait` is set, which means that the entries are still being prefetched or applied.
     pub(super) fn end(&mut self, now: Instant, applied: Index, may_wait: bool) -> Took {
         let Some(since) = self.since else {
             return Took { duration: Duration::ZERO, is_published: false };

@@ -13,7 +13,7 @@ use urd_store::View;
 use urd_store::command::{BatchBuilder, Command};
 use urd_store::v2::Expiry;
 
-/// Pause before an expiry is proposed again after a failed entry.
+/// Pause before a failed proposal to expire v2 nodes is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Proposes the expiry of v2 nodes, one entry at a time.
@@ -21,7 +21,7 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(crate) struct V2Expiry {
     /// Number of v2 events that the store keeps (`--v2-history`).
     history: u64,
-    /// The earliest expiration of any v2 node, in nanoseconds of Unix time, as of the v2 index `as_of`.
+    /// Cached earliest expiration time of any v2 node, in nanoseconds of Unix time.
     first: Option<i64>,
     as_of: Option<u64>,
     under_way: bool,
@@ -30,12 +30,12 @@ pub(crate) struct V2Expiry {
 }
 
 impl V2Expiry {
-    /// Starts with no expiry due. `history` is the number of v2 events that the store keeps.
+    /// Creates the expiry timer of v2 nodes. `history` is the number of v2 events that the store keeps (`--v2-history`).
     pub(crate) fn new(history: u64) -> Self {
         Self { history, first: None, as_of: None, under_way: false, propose_from: None }
     }
 
-    /// Looks up the first node to expire in the newest view, if it may have changed.
+    /// Refreshes the cached earliest expiration time of any v2 node from `view`.
     pub(crate) fn update_first(&mut self, view: &View) {
         // Skip the look-up while the v2 index is unchanged: every change of an expiration time raises that index.
         if self.as_of.replace(view.v2_index()) != Some(view.v2_index()) {
@@ -68,7 +68,7 @@ impl V2Expiry {
         self.under_way = false;
     }
 
-    /// Records that the proposed expiry has failed, or that its outcome is unknown. The next one waits for `RETRY`.
+    /// Records that the proposal to expire v2 nodes has failed or has an unknown outcome, and delays the next one by `RETRY`.
     pub(crate) fn failed(&mut self, now: Instant) {
         debug_assert!(self.under_way, "invariant: an expiry of v2 has one outcome");
         self.under_way = false;

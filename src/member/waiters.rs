@@ -8,7 +8,7 @@ use urd_base::ids::Term;
 use crate::lease_request::LeaseRequest;
 use crate::raft::Driver;
 
-/// A shard's number for a batch or a request. The response has the same number.
+/// The id that a shard gives to a batch or a request, to match the member's response to it.
 pub type Key = usize;
 
 /// The id that the server gives to a request from a peer. The member's response carries the same id.

@@ -65,11 +65,11 @@ pub enum Response {
         key: Key,
         /// One outcome for each request of the batch, in order.
         outcomes: Vec<Outcome>,
-        /// A view of the store that includes the entry. [Draft](urd_store::Draft) responses read their key-values from it.
+        /// A view that includes the applied batch. [Draft](urd_store::Draft) responses read their key-values from it.
         view: View,
-        /// How long the batch's entry spent in each stage. `None` for a membership change.
+        /// How long the batch took to be proposed, written, replicated and applied. `None` for a membership change.
         stages: Option<Stages>,
-        /// The raft entry with the proposed requests, to log a warning if they were slow. `None` if they were fast.
+        /// Details of the batch's raft entry, for the warning about slow requests. `None` if the entry was not slow.
         slow: Option<Box<SlowEntry>>,
     },
     /// A batch was not proposed, or its outcome will never be known.

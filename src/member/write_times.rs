@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use urd_wal::Waiting;
 
-/// While log writes are slow, the thread still blocks for one of them in this interval, to see if that beats an async write.
+/// While blocking log writes are too slow to use, the log shard still tries one per this interval, to measure them again.
 const LONE_WRITE_TRIAL_INTERVAL: Duration = Duration::from_millis(250);
-/// The log shard blocks during the write of a lone request if writes typically take less than this.
+/// If blocking log writes typically take less than this, the log shard uses one, not an async write, when only one request waits.
 const LONE_WRITE_TIME_MAX: Duration = Duration::from_millis(1);
 /// Number of recent log writes whose times are kept: more than can be in flight while an entry waits to become durable.
 const WRITES_KEPT: usize = 16;
@@ -33,7 +33,7 @@ impl WriteTimes {
         Self { thread, task, waited: now, last: VecDeque::with_capacity(WRITES_KEPT) }
     }
 
-    /// Whether the thread should block for the next log write: blocking writes are fast, or one is due as a measurement.
+    /// Whether the next small log write should be blocking instead of async: blocking is fast, or is due to be measured again.
     pub(super) fn is_worth_the_thread(&self, now: Instant) -> bool {
         let (thread, task) = (self.thread.0, self.task.0);
         thread < LONE_WRITE_TIME_MAX
@@ -41,8 +41,8 @@ impl WriteTimes {
             || now.duration_since(self.waited) >= LONE_WRITE_TRIAL_INTERVAL
     }
 
-    /// Records the duration of a write. A write in a task is never faster than one that blocks the thread. So a fast write in a
-    /// task also lowers the estimate for blocking writes, and a slow blocking write raises the estimate for tasks.
+    /// Updates the estimated durations of blocking and async log writes. Async is never faster than blocking, so a fast async
+    /// write also lowers the blocking estimate, and a slow blocking write also raises the async one.
     pub(super) fn record(&mut self, waiting: Waiting, took: Duration, ended: Instant) {
         let (thread, task) = (self.thread.0, self.task.0);
         if waiting == Waiting::Thread {

@@ -157,5 +157,5 @@ impl Server {
     }
 }
 
-/// The key of `/health` in [`Server::checks`].
+/// The (endpoint, check name) under which results of `/health` are counted. It is counted as a whole, so the name is empty.
 const WHOLE: (&str, &str) = ("health", "");

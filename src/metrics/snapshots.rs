@@ -20,7 +20,7 @@ const FLUSH_BOUNDS: [Duration; 14] = doubling(Duration::from_millis(1));
 #[derive(Debug)]
 pub(super) struct Snapshots {
     begun: AtomicU64,
-    /// Start times of the downloads in progress, by number. They are few, so each change copies the map.
+    /// Start times of clients' running snapshot downloads, by sequence number. They are few, so copying on write is cheap.
     under_way: ArcSwap<BTreeMap<u64, Instant>>,
     durations: Histogram<17>,
     saves: Histogram<10>,
@@ -40,7 +40,7 @@ impl Default for Snapshots {
 }
 
 impl Metrics {
-    /// Counts the start of a download. Returns its number for [`Metrics::snapshot_ended`].
+    /// Records that a client has begun to download a snapshot. Returns the number to pass to [`Metrics::snapshot_ended`].
     pub fn snapshot_begun(&self) -> u64 {
         let (number, now) = (self.snapshots.begun.fetch_add(1, Relaxed), Instant::now());
         self.change(|under_way| {

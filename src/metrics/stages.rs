@@ -23,7 +23,7 @@ impl Default for Stages {
     }
 }
 
-/// A copy of the histograms of a write's stages. Two copies give the percentiles of the time between them.
+/// A copy of the latency histograms of each stage of a write. Subtracting an earlier copy gives an interval's percentiles.
 #[derive(Clone, Copy, Debug)]
 pub struct StageCounts([Counts; 5]);
 
@@ -35,7 +35,7 @@ struct Counts {
 }
 
 impl StageCounts {
-    /// Median and 99th percentile in seconds of each write stage, since the copy `before` was taken. `None` without new samples.
+    /// Median and 99th percentile in seconds of each write stage, over the samples added since `before`. `None` without any.
     pub fn percentiles_since(&self, before: &Self) -> [Option<[f32; 2]>; 5] {
         std::array::from_fn(|stage| {
             let quantile = |part| self.0[stage].quantile_since(&before.0[stage], part);

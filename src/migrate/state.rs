@@ -13,7 +13,7 @@ use urd_store::mirror::Phase;
 
 /// Bytes that a request forwarded to etcd counts against the limit on forwarded bytes, besides its message.
 const FORWARDED_REQUEST_OVERHEAD_BYTES: usize = 4096;
-/// How long an error in copying from etcd counts as current. The next attempt begins within 5 s, and may take 7 s.
+/// How long an error in copying from etcd is reported: longer than the pause before a retry (5 s) plus the retry itself (7 s).
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(15);
 
 /// A member's state of the migration from etcd. All shards share it.
@@ -68,7 +68,8 @@ impl Progress {
 }
 
 impl Migration {
-    /// Creates the initial state. With a `client` for etcd, an empty cluster accepts no writes until the migration begins.
+    /// Creates the initial state. With a `client` for the source etcd, it starts as `Copying`, so that no client can write to the
+    /// empty cluster before the migration begins.
     #[must_use]
     pub fn new(client: Option<Client>) -> Migration {
         let phase = client.is_some().then_some(Phase::Copying);

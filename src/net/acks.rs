@@ -3,7 +3,8 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// How long a PING acknowledgement waits for a response to be sent with. The timer may make the wait twice as long.
+/// How long an HTTP/2 PING acknowledgement is delayed, so that it can be sent together with a response. The actual delay may be
+/// twice as long.
 pub(super) const HOLD: Duration = Duration::from_millis(1);
 
 /// The acknowledgements of pings that a connection holds back.

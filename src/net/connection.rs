@@ -30,7 +30,7 @@ pub async fn serve<S: Service>(
     if connections.is_draining() {
         return;
     }
-    // The server batches frames itself, so disable Nagle's algorithm. An error means a closed socket, which a read reports.
+    // Disable Nagle's algorithm: the server batches frames itself. Ignore an error: the next read reports a closed socket.
     stream.set_nodelay(true).ok();
     let address = stream.peer_addr().ok();
     let open = connections.open();

@@ -24,7 +24,8 @@ use super::statistics::{Statistics, add};
 use crate::rpc::slow::{SlowCall, SlowCalls};
 use crate::rpc::waker::WakerSlot;
 
-/// Pause of a connection that has used up the limits of a poll. Any timer lets ready tasks run and the executor check for I/O.
+/// Sleep of a connection that has reached its per-poll limit of bytes or requests. Even the shortest sleep lets other tasks run
+/// and the executor check for I/O.
 const LOOK_PAUSE: Duration = Duration::from_micros(1);
 
 /// The connections of one shard. Created on the shard's executor, and given to each [`serve`](super::serve).
@@ -47,7 +48,7 @@ pub struct Connections {
     alarm: Rc<Alarm>,
 }
 
-/// The calls of one connection, which the clock task notifies when a deadline has passed.
+/// Lets the shard's task that checks timeouts end a connection's calls when their deadlines pass.
 pub(super) trait Expire {
     /// Ends the call in slot `key`, whose deadline has passed.
     fn expire(&self, key: usize);
@@ -186,7 +187,7 @@ impl Connections {
         self.deadlines.remove(key);
     }
 
-    /// An empty buffer for frames. A connection holds one only between its first write and the end of the send.
+    /// Takes an empty send buffer from the shard's pool. A connection holds one only while it has unsent frames.
     pub(super) fn send_buffer_take(&self) -> Vec<u8> {
         self.send_buffers.borrow_mut().pop().unwrap_or_default()
     }
@@ -220,7 +221,7 @@ impl Connections {
         }
     }
 
-    /// Expires connection timeouts and call deadlines. Returns how long to sleep until the next check; `None`: until [`Alarm`].
+    /// Expires connection timeouts and call deadlines. Returns the time until the next check, or `None` if nothing can time out.
     fn on_time(&self, now: Instant) -> Option<Duration> {
         let tick = self.tick_at(now);
         if tick != self.tick.replace(tick) {
@@ -274,7 +275,7 @@ async fn keep_time(connections: Weak<Connections>, alarm: Rc<Alarm>) {
     }
 }
 
-/// Wakes the task that checks timeouts and deadlines before its timer expires.
+/// A signal that interrupts the sleep of the task that checks connection timeouts and call deadlines.
 #[derive(Default)]
 struct Alarm {
     rung: Cell<bool>,

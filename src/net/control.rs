@@ -41,7 +41,7 @@ pub(super) struct Control {
     /// The clock tick at which the client was sent a keepalive ping. `None` if any bytes have arrived since.
     pinged: Cell<Option<u64>>,
 
-    /// The connection has used up the limits of one poll, and is queued to be woken again.
+    /// The connection's task has done the most work allowed in one poll, has yielded, and is queued to be woken again.
     pub(super) is_busy: Cell<bool>,
     pub(super) acks: Acks,
 

@@ -29,7 +29,7 @@ impl<T> Deadlines<T> {
         Self { entries: RefCell::new(Slab::new()), earliest: Cell::new(None) }
     }
 
-    /// Adds a deadline. Returns true if it is now the earliest: the clock task must then wake earlier.
+    /// Adds a deadline. Returns true if it is now the earliest: the task that calls `expire` must then wake earlier.
     pub(super) fn insert(&self, at: Instant, value: T) -> (Key, bool) {
         let key = Key(self.entries.borrow_mut().insert((at, value)));
         let is_earliest = self.earliest.get().is_none_or(|earliest| at < earliest);

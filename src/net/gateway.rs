@@ -110,7 +110,7 @@ struct Timed {
     /// The source of the streamed response's remaining chunks. `None` once the response has ended.
     pieces: Option<Box<dyn Pieces>>,
     timer: Timer,
-    /// The response so far ends within a line of JSON, so an error line cannot be appended.
+    /// Whether the bytes sent so far end in the middle of a JSON line. If so, an error cannot be appended as another line.
     is_cut_off: bool,
 }
 

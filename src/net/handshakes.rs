@@ -14,18 +14,18 @@ use std::time::{Duration, Instant};
 
 use urd_runtime as runtime;
 
-/// A poll of a handshake that takes longer than this is assumed to have computed keys.
+/// If one poll of a TLS handshake takes longer than this, it has done costly cryptography, and all handshakes pause briefly.
 const SHORT: Duration = Duration::from_micros(50);
-/// Pause after a TLS handshake has computed keys. Even the shortest timer makes the executor poll its other sockets.
+/// Pause of all TLS handshakes after one has done costly cryptography. Any pause lets the executor serve other connections.
 const PAUSE: Duration = Duration::from_micros(10);
-/// Waiting TLS handshakes that are woken together. Only one gets to compute keys, but some may still wait for their client.
+/// Number of TLS handshakes that are woken after a pause. More than one, because some may have no data from their client yet.
 const WOKEN: usize = 8;
 /// Most failed TLS handshakes that are logged in one second.
 const LOGGED_PER_SECOND: u32 = 10;
 
 #[derive(Default)]
 pub(super) struct Handshakes {
-    /// A handshake has computed keys, and the executor has not polled its sockets since.
+    /// Whether TLS handshakes must wait, so that other connections are served after one handshake's costly cryptography.
     is_paused: Cell<bool>,
     /// The task that resumes paused handshakes is running.
     has_pacer: Cell<bool>,

@@ -96,7 +96,7 @@ impl BindError {
 /// A listening socket without an executor: the server binds its addresses before it starts executors.
 #[derive(Debug)]
 pub struct Bound {
-    /// The file of a unix socket. As the first field, it is removed before the socket is closed.
+    /// Removes a unix socket's file when dropped. Declared first, so that this happens before the socket is closed.
     file: Option<SocketFile>,
     listener: OwnedFd,
     /// The bound TCP address. `None` for a unix socket.
@@ -146,7 +146,7 @@ impl Bound {
 /// A listening socket on an executor.
 #[derive(Debug)]
 pub struct Listener {
-    /// The file of a unix socket. As the first field, it is removed before the socket is closed.
+    /// Removes a unix socket's file when dropped. Declared first, so that this happens before the socket is closed.
     _file: Option<SocketFile>,
     listener: TcpListener,
 }

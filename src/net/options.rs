@@ -133,7 +133,7 @@ impl Allowance {
 
 /// Under memory pressure, a connection is closed if its client reads nothing of the waiting responses for this long.
 pub(super) const UNREAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// `UNREAD_TIMEOUT` applies only while at least this many bytes of responses wait.
+/// Under memory pressure, a client that does not read is disconnected only if at least this many bytes of responses wait for it.
 pub(super) const UNREAD_BYTES_MIN: usize = 16 * 1024;
 /// Receive window of a stream. The largest request that etcd accepts by default fits in it.
 pub(super) const STREAM_WINDOW_BYTES: u32 = 2 << 20;

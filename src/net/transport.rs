@@ -41,7 +41,8 @@ pub(super) struct Transport {
 
 struct Inner {
     stream: Stream,
-    /// Received and not yet read: the bytes that showed the protocol, and those for which `hyper` had no space.
+    /// Bytes received but not consumed yet: those peeked to detect the protocol, and those that did not fit into `hyper`'s
+    /// buffer.
     unread: Vec<u8>,
     unread_taken: usize,
     /// Bytes that the connection's task may still read from the socket before it yields to other connections.
@@ -89,7 +90,8 @@ impl Transport {
         inner.is_empty = false;
     }
 
-    /// Whether the task must wake itself, since no socket event will: the poll has hit its receive limit, or `hyper` can write.
+    /// Whether the connection's task must wake itself, since no socket event will: it stopped reading at its byte limit per poll,
+    /// or the send buffer has space again for a blocked HTTP/1.1 write.
     pub(super) fn needs_poll(&self) -> bool {
         let inner = self.inner.borrow();
         inner.receive_left == 0

@@ -12,8 +12,8 @@ use super::error::{RefusalReason, RequestError};
 pub(super) const HEAD_BYTES: usize = 12;
 /// Bytes in the body of a ping or pong.
 pub(super) const PING_BYTES: usize = 8;
-/// Offset in a HELLO's head of the highest version that the sender understands. The next byte has the same bits inverted,
-/// since the checksum does not cover these two.
+/// Offset of the sender's highest protocol version in the head of a HELLO frame. The frame's checksum does not cover this byte,
+/// so the next byte repeats it with inverted bits as a check.
 const HIGHEST_AT: usize = 5;
 const MAGIC: [u8; 8] = *b"urd-peer";
 
@@ -90,7 +90,7 @@ pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello) {
 /// The first frame that the dialling side sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Hello {
-    /// The versions that the sender's release understands.
+    /// The protocol versions that the sender's release understands.
     pub(super) understood: Range,
     pub(super) cluster: ClusterId,
     /// The sender's id; 0 if it is not a member.
@@ -100,7 +100,7 @@ pub(super) struct Hello {
     pub(super) purpose: Purpose,
 }
 
-/// Size of a HELLO frame's body. The first protocol version refuses a longer one, so it cannot grow while a peer may run that.
+/// Size of a HELLO frame's body. It cannot grow while peers may run the first protocol version, which refuses longer bodies.
 pub(super) const HELLO_BYTES: usize = 40;
 
 impl Hello {
@@ -113,7 +113,8 @@ impl Hello {
         out.put_u64_le(self.to.0);
     }
 
-    /// Decodes a HELLO's body. `highest` is from the frame's head; zeros mean that the sender knows only the body's version.
+    /// Decodes a HELLO frame's body, which has the sender's lowest protocol version. `highest` is from the frame's head: the
+    /// highest version and a check byte, or zeros if the sender supports only one version.
     pub(super) fn decode(highest: [u8; 2], mut body: &[u8]) -> Result<Self, Malformed> {
         if body.len() < HELLO_BYTES || body[..8] != MAGIC {
             return Err(Malformed::Body("not a hello of a member"));
@@ -139,7 +140,7 @@ pub(super) fn put_outcome(out: &mut Vec<u8>, outcome: &Result<(), String>) {
     out.extend_from_slice(outcome.as_ref().err().map_or(&[], String::as_bytes));
 }
 
-/// Appends a WELCOME's body: the versions that the listening side understands. The first version ignores it.
+/// Appends a WELCOME frame's body: the protocol versions that this member supports. Peers of the first version ignore the body.
 pub(super) fn put_welcome(out: &mut Vec<u8>, understood: Range) {
     out.put_u8(understood.lowest.0);
     out.put_u8(understood.highest.0);
@@ -153,8 +154,8 @@ pub(super) fn priority(body: &[u8]) -> u32 {
     body.get(2..).and_then(|mut rest| rest.try_get_u32_le().ok()).unwrap_or(PRIORITY_DEFAULT)
 }
 
-/// Reads from a WELCOME's body which versions the listening side understands. The first version sends an empty body; later
-/// ones may append to it.
+/// Reads the protocol versions that a peer supports from its WELCOME frame. An empty body means only the first version. Extra
+/// bytes are ignored, so that later releases can add fields.
 pub(super) fn welcome(body: &[u8]) -> Result<Range, Malformed> {
     match *body {
         [] => Ok(Range { lowest: version::FIRST, highest: version::FIRST }),

@@ -110,7 +110,8 @@ impl Shared {
             let text = format!("this is a member of cluster {own}, not of {other}");
             return Err((RefusalReason::Cluster, text));
         }
-        // Notify a removed sender before `hello.to` is checked: it may be dialling another removed member's URL, now reused.
+        // Check the sender's removal before the addressee's id (`hello.to`). A removed member must learn of its removal even if
+        // it meant to reach a former member whose URL this member now has.
         if is_member && self.handler.was_removed(hello.from) {
             let text = format!("member {} was removed from the cluster", hello.from);
             return Err((RefusalReason::Removed, text));
@@ -119,8 +120,8 @@ impl Shared {
             .map_err(|text| (RefusalReason::Version, text))?;
         if hello.to != MemberId(0) && hello.to != own {
             let text = format!("this is member {own}, not {}", hello.to);
-            // Keep etcd's wording: entrypoint scripts delete the member's data when they find it in the log. As in etcd, it is
-            // logged only if the sender is a known member.
+            // Keep etcd's wording: container entrypoint scripts delete the member's data when they find this text in its log. As
+            // in etcd, it is logged only if the sender is a known member.
             const MISMATCH: &str = "ignored streaming request; ID mismatch";
             if peers.get(hello.from).is_some() && self.logged.is_new(MISMATCH) {
                 tracing::warn!("remote-peer-id" = %hello.from, "{MISMATCH}: {text}");
@@ -156,7 +157,7 @@ impl Shared {
     }
 }
 
-/// While it lives, counts a connection against the limit for non-members, or marks a peer's control connection as open.
+/// Registers an incoming connection until dropped: in the count of non-members' connections, or as a peer's control connection.
 struct ConnectionGuard {
     shared: Rc<Shared>,
     is_member: bool,

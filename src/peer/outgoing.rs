@@ -63,7 +63,7 @@ pub(super) async fn dial(
 }
 
 impl Remote {
-    /// Starts a task for each connection to the peer. A member that takes no part in raft only has the one for requests.
+    /// Starts a task for each connection to the peer: one for requests and, except during a repair, two for raft messages.
     pub(super) fn start(self: &Rc<Self>, shared: &Rc<Shared>) {
         let all = [Purpose::Control, Purpose::Bulk, Purpose::Request].into_iter();
         for purpose in all.filter(|it| *it == Purpose::Request || !shared.options.is_absent) {
@@ -73,7 +73,8 @@ impl Remote {
         }
     }
 
-    /// Dials one connection, and redials with backoff until the peer is removed. The one for requests is dialled only on demand.
+    /// Keeps the connection for `purpose` open, with backoff between attempts, until the peer is removed. For `Purpose::Request`,
+    /// connects only when a request waits to be sent.
     async fn stay_connected(&self, shared: &Rc<Shared>, purpose: Purpose) {
         let mut retry = limits::PEER_RETRY_MIN;
         for attempt in 0.. {

@@ -16,7 +16,7 @@ pub const PING: u8 = Kind::Ping as u8;
 pub const SNAPSHOT: u8 = Kind::Header as u8;
 pub const HEAD_BYTES: usize = frame::HEAD_BYTES;
 
-/// A decoded, valid frame. Unlike a real connection, the probe accepts every kind of frame in any order.
+/// A valid peer frame, decoded for the simulator or a fuzzer. Unlike on a real connection, any kind may come in any order.
 #[derive(Debug)]
 pub enum Received {
     Message(Message),

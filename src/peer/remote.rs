@@ -71,7 +71,7 @@ impl Remote {
 
     /// Queues a message, or drops it if the queue is full. False if an append was dropped.
     pub(super) fn send(&self, shared: &Shared, message: Message) -> bool {
-        // Even empty appends use the bulk connection, so that they cannot overtake appends with entries.
+        // Send even an empty `MsgAppend` on the connection for entries (`bulk`), so that it cannot overtake earlier appends.
         let is_append = message.get_msg_type() == MessageType::MsgAppend;
         let is_bulk = is_append || message.get_msg_type() == MessageType::MsgPropose;
         let queue = if is_bulk { &self.bulk } else { &self.control };
@@ -97,7 +97,7 @@ impl Remote {
         self.control.is_idle() && self.bulk.is_idle()
     }
 
-    /// Ends all connections with a removed peer. The peer then dials again, and the refusal tells it the reason.
+    /// Ends all connections with a removed peer. The peer learns of its removal when its next handshake is refused.
     pub(super) fn leave(&self) {
         self.is_leaving.set(true);
         self.requests.wake.notify_one();

@@ -28,12 +28,12 @@ struct Link {
     next: u64,
 }
 
-/// Lets the newest incoming snapshot resume after a reconnect: its sender, its header, and a channel for new connections.
+/// Sender and header of the newest incoming snapshot, and a channel that passes a reconnect to its reader to resume the transfer.
 #[derive(Default)]
 pub(super) struct Resumable(RefCell<Option<(MemberId, Bytes, mpsc::Sender<Link>)>>);
 
 impl Link {
-    /// Sends an acknowledgement if one is due, and reads the next frame.
+    /// Acknowledges the previous snapshot chunk if `owes_ack` is set, and reads the next frame.
     async fn frame(&mut self, owes_ack: bool) -> Result<(Kind, Bytes), Broken> {
         if owes_ack {
             self.writer.frame(Kind::ChunkAck, limits::PEER_STALL_MAX, |_| {}).await?;
@@ -60,7 +60,7 @@ pub struct SnapshotReader {
     transfer: Transfer,
     /// The number of chunks that [`next`](Self::next) has returned.
     received: u64,
-    /// Whether the last chunk on `link` is not acknowledged yet.
+    /// Whether the last snapshot chunk received on the current connection is not acknowledged yet.
     owes_ack: bool,
     is_complete: bool,
 }

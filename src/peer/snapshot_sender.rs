@@ -39,7 +39,7 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// Sends a frame, and again on a new connection if one breaks. The receiver must respond with `expected` within `time`.
+    /// Sends a frame, and waits up to `time` for a response of kind `expected`. Reconnects and resends if the connection breaks.
     async fn exchange(
         &mut self,
         (kind, body): (Kind, &[u8]),

@@ -17,7 +17,7 @@ pub(super) struct Transfer {
 }
 
 impl Transfer {
-    /// Counts the start of a snapshot transfer. `attempts` returns the peer's counters of either sent or received snapshots.
+    /// Counts the start of a snapshot transfer. `attempts` selects the counters in `traffic`: for sent or for received snapshots.
     pub(super) fn begin(
         traffic: &Rc<RefCell<PeerTraffic>>,
         attempts: fn(&mut PeerTraffic) -> &mut Attempts<10>,

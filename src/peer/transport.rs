@@ -38,8 +38,8 @@ impl Transport {
         Rc::new(Self { shared: Shared::new(options, handler), peers: Rc::default() })
     }
 
-    /// Replaces the peers; this member among them is ignored. New ones are dialled. Removed ones still get the messages that
-    /// are queued, among them the one about their removal.
+    /// Sets the list of peers, ignoring this member's own entry, and connects to new ones. A removed peer still gets its queued
+    /// messages, so that it learns of its removal.
     pub fn set_peers(&self, peers: &[Peer]) {
         let options = &self.shared.options;
         let mut known = self.peers.0.borrow_mut();
@@ -73,7 +73,7 @@ impl Transport {
             }
         }
         if !unreachable.is_empty() {
-            // Report unreachable peers from a task: `Transport` promises never to call its handler from within its methods.
+            // Report unreachable peers from a new task: callers rely on `Transport`'s methods never calling back synchronously.
             let shared = Rc::clone(&self.shared);
             runtime::spawn_local(async move {
                 unreachable.into_iter().for_each(|peer| shared.handler.unreachable(peer));
@@ -174,8 +174,8 @@ impl Transport {
         Some(PeerTraffic { is_active: peer.connected_since().is_some(), ..counted })
     }
 
-    /// Refuses new connections, and waits until queued messages are written, for the flush timeout at most. The connections
-    /// end with the executor.
+    /// Refuses new peer connections, and waits up to `FLUSH_TIMEOUT` until queued messages are written. Existing connections stay
+    /// open until the executor ends.
     pub async fn stop(&self) {
         self.shared.is_stopping.set(true);
         wait_for_flush(FLUSH_TIMEOUT / 100, || {

@@ -58,7 +58,7 @@ struct DiscoveryOptions {
     /// Domain with SRV records of the members, instead of --endpoints.
     #[arg(long, value_name = "DOMAIN", default_value = "")]
     discovery_srv: String,
-    /// Suffix of the records' names, if the domain has several clusters.
+    /// Suffix of the SRV records' names, if the domain of --discovery-srv has several clusters.
     #[arg(long, value_name = "NAME", default_value = "")]
     discovery_srv_name: String,
     /// Accept members without TLS.
@@ -113,7 +113,7 @@ pub struct GrpcOptions {
     /// Prefix of the keys with which proxies register.
     #[arg(long, value_name = "PREFIX", default_value = "")]
     resolver_prefix: String,
-    /// Seconds until the registration of a stopped proxy expires.
+    /// Seconds until the key of a stopped proxy under --resolver-prefix expires.
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     resolver_ttl: u32,
     /// Log debug messages.
@@ -195,7 +195,7 @@ struct TlsOptions {
     /// Validity of a created certificate in years.
     #[arg(long, value_name = "YEARS", default_value_t = 1)]
     self_signed_cert_validity: u32,
-    /// Directory for a created certificate.
+    /// Directory for the certificate that --auto-tls creates.
     #[arg(long, value_name = "DIRECTORY", default_value = "default.proxy")]
     data_dir: PathBuf,
 }
@@ -225,7 +225,7 @@ pub(super) struct IdleOptions {
     /// The proxy pings the cluster after 6 s of silence.
     #[arg(long, value_name = "DURATION")]
     dial_keepalive_time: Option<String>,
-    /// The response to a ping may take 3 s.
+    /// The proxy always waits 3 s for the cluster's response to a ping.
     #[arg(long, value_name = "DURATION")]
     dial_keepalive_timeout: Option<String>,
     /// The proxy pings the cluster after 6 s of silence, with any value of this flag.
@@ -302,7 +302,8 @@ impl GrpcOptions {
                 is_ordered: self.experimental_serializable_ordering,
             },
             connections: net::Options {
-                // Receive at least 4 MiB, so that a request over `--max-send-bytes` gets the error text of etcd's client.
+                // Accept at least 4 MiB from clients. A request over `--max-send-bytes` then fails when it is forwarded, not when
+                // it is received, and so gets the same error text as in etcd's proxy.
                 message_bytes_max: self.cluster.max_send_bytes.max(4 << 20),
                 keepalive_min_time: self.connections.grpc_keepalive_min_time,
                 keepalive_interval: self.connections.grpc_keepalive_interval,

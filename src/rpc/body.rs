@@ -22,7 +22,7 @@ impl From<Bytes> for Body {
 pub trait Pieces {
     /// The next piece; `None` ends the body.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>>;
-    /// Whether a finished body has ended within a message. The response must then be aborted, so that it does not look complete.
+    /// Whether the streamed body ended in the middle of a message. If so, the response is aborted, so that the client notices.
     fn is_cut_off(&self) -> bool {
         false
     }

@@ -10,7 +10,7 @@ pub struct Encoded(BytesMut);
 impl Encoded {
     /// gRPC's frame head: a compression flag and the length, big-endian.
     pub const HEAD_BYTES: usize = 5;
-    /// Space for gRPC's frame head, and for the key and the length of a protobuf field.
+    /// Bytes to reserve before a protobuf field's content, for gRPC's frame head and the field's tag and length.
     pub const FIELD_HEAD_BYTES: usize = 24;
 
     /// An empty message with space for `payload` bytes.

@@ -8,7 +8,7 @@ use super::encoded::{Encoded, Frames};
 use super::reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond};
 use super::status::Status;
 
-/// An event in the life of a gRPC call. An observing `Layer` sees it before the reply that the layer wraps.
+/// An event in the life of a gRPC call, such as a sent message. A `Layer` observes it before it is passed on.
 #[derive(Clone, Copy)]
 pub enum Step<'a> {
     /// The service has reported an event for the audit log and traces, with [`Respond::record`].

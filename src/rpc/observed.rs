@@ -17,7 +17,7 @@ pub enum End<'a> {
 
 /// Follows one gRPC call, for the audit log or for traces: is notified of its messages and events, and of its outcome.
 pub trait Observer: Sized + 'static {
-    /// Called for each stream message and service event of the gRPC call. The final response or status goes to `ended` instead.
+    /// Called for each stream message of the gRPC call, and for events such as its authentication. The outcome goes to `ended`.
     fn observe(&mut self, _: Step<'_>) {}
 
     /// Called once with the call's outcome, before the client gets the response.
@@ -28,7 +28,7 @@ pub trait Observer: Sized + 'static {
     }
 }
 
-/// Connects an observer to a call's reply, and calls [`Observer::ended`] exactly once. Holds `None` afterwards.
+/// Connects an observer to a gRPC call's reply. Taking the observer out ensures that [`Observer::ended`] is called only once.
 struct Observed<O: Observer>(Option<O>);
 
 impl<O: Observer> Observed<O> {

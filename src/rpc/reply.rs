@@ -22,7 +22,7 @@ use crate::fair::Share;
 /// The authenticated user of a call.
 pub struct Proven {
     pub caller: Caller,
-    /// Whether the credentials are valid only at the caller's auth revision. A token without a revision is valid at any.
+    /// Whether the credentials name an auth revision (`caller.revision`), and so become invalid when users or roles change.
     pub is_at_revision: bool,
 }
 
@@ -77,7 +77,7 @@ pub trait Reply: Respond {
     fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()>;
     /// Whether so many bytes are queued for the client's connection that a large response has to wait.
     fn congested(&self) -> bool;
-    /// The user for a read's permission check. If the credentials carry no auth revision, `revision` is filled in.
+    /// The user for a read's permission check, with the auth revision of its token, or with `revision` if it has none.
     fn reader(&self, revision: u64) -> Option<Caller> {
         let Proven { caller, is_at_revision } = self.proven()?;
         let revision = if *is_at_revision { caller.revision } else { revision };
@@ -109,7 +109,7 @@ pub trait ReplyStream {
     fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>>;
     /// Queues the next part of the message that [`ReplyStream::begin_message`] has begun.
     fn send_part(&mut self, part: Bytes);
-    /// Ends the stream. Within a message the stream is aborted instead, and the client does not get the status.
+    /// Ends the stream with `status`. If a message is only partly sent, aborts the stream instead, without a status.
     fn finish(self: Box<Self>, status: Status);
 }
 
@@ -118,7 +118,7 @@ struct Callback<F>(F);
 
 impl<F: FnOnce(Result<Encoded, Status>)> Respond for Callback<F> {
     fn under_way(&self) -> usize {
-        // A request of the member itself has no client connection, so no other requests are in flight on one.
+        // An internal request has no client connection whose pending requests could be counted.
         0
     }
 
@@ -166,11 +166,12 @@ impl<F: FnOnce(Box<dyn Reply>, Result<Encoded, Status>)> Respond for CallbackFor
     }
 
     fn record(&mut self, _: Event<'_>) {
-        // Drop the event: it belongs to an internal request, and not to the client's call that is audited and traced.
+        // Ignore the progress of this internal request: the audit log and traces follow only the client's own call.
     }
 }
 
-/// Makes the responder for an internal request with the user and connection of `reply`. `then` gets `reply` and the response.
+/// Makes the responder for an internal request on behalf of the client's call `reply`, with the same user and connection. The
+/// responder calls `then` with `reply` and the internal request's response.
 pub fn callback_for(
     reply: Box<dyn Reply>,
     then: impl FnOnce(Box<dyn Reply>, Result<Encoded, Status>) + 'static,

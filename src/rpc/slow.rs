@@ -97,7 +97,7 @@ impl SlowLog {
 #[derive(Debug)]
 struct Budget {
     begun: Instant,
-    /// The second in which the last line was written, counted from `begun`.
+    /// The one-second window of the rate limit in which the last warning was logged, in seconds since `begun`.
     second: AtomicU64,
     lines: AtomicU64,
     left_out: AtomicU64,
@@ -130,7 +130,7 @@ impl Budget {
 #[derive(Debug)]
 pub struct SlowCall {
     pub method: Method,
-    /// Time from the arrival of the whole request to the response, with the precision of the metrics' clock.
+    /// Time from the arrival of the whole request to the response, as measured for the gRPC metrics.
     pub took: Duration,
     /// The client's address. `None` for a unix socket.
     pub client: Option<SocketAddr>,
@@ -201,7 +201,7 @@ impl Details {
 #[derive(Debug)]
 pub struct SlowCalls {
     log: Arc<SlowLog>,
-    /// A service is sending a response, so a slow call is kept until the service has added the request's details.
+    /// True while `SlowCalls::answer` runs. It defers the warning about a slow call, in order to add the request's details.
     has_details: Cell<bool>,
     pending: RefCell<Option<SlowCall>>,
 }
@@ -233,8 +233,8 @@ impl SlowCalls {
         self.answer_measured(None, answer, details);
     }
 
-    /// Runs `answer`, which sends a call's response, and warns if the call was slow. The warning shows `took`, if given, instead
-    /// of the connection's measurement, which includes the time in which the client read the response.
+    /// Runs `answer`, which sends a call's response, and warns if the call was slow. `took`, if given, replaces the duration in
+    /// the warning, which would otherwise include the time that the client took to read the response.
     #[inline]
     pub fn answer_measured(
         &self,

@@ -12,7 +12,7 @@ use mimalloc as _;
 const PURGE_DELAY: c_int = 15;
 const DELAY_MILLISECONDS: c_long = 10_000;
 
-// SAFETY: these are the declarations of `mimalloc.h`. Both functions check the number of the option.
+// SAFETY: the signatures match `mimalloc.h`, and mimalloc checks that `option` is in range, so any argument is safe.
 #[allow(unsafe_code)]
 unsafe extern "C" {
     safe fn mi_option_set_default(option: c_int, value: c_long);

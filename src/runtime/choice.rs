@@ -150,7 +150,8 @@ pub fn choice() -> &'static Choice {
 /// Checks that io_uring works, by making as many rings as all executors need: some kernels count rings as a user's locked memory.
 fn check_rings(executors: usize) -> Result<(), NoRing> {
     let ring = TrialRing::new(RING_ENTRIES)?;
-    // Probe the newest operations that glommio needs, and then enter the ring: seccomp may forbid each system call separately.
+    // Check that the kernel has the newest io_uring operations that glommio needs. Also try `io_uring_enter`, which seccomp may
+    // forbid even if it allows creating a ring.
     let newest = [IoringOp::Recv, IoringOp::Openat, IoringOp::Statx];
     let is_supported = ring.supports(&newest).map_err(|error| match error.kind() {
         io::ErrorKind::InvalidInput => NoRing::TooOld,

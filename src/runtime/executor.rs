@@ -37,10 +37,10 @@ enum Kind {
 }
 
 impl Executor {
-    /// An executor of the kind that this process has chosen. Its thread for blocking work gets the caller's CPUs.
+    /// Makes an executor on io_uring or epoll, as the process has chosen. Its thread for blocking work gets the caller's CPUs.
     ///
     /// # Errors
-    /// The system refuses descriptors or memory. The text has the remedy.
+    /// The kernel refuses file descriptors or memory. The error's text explains how to fix that.
     pub fn new() -> io::Result<Self> {
         Self::of(choice().io)
     }
@@ -50,7 +50,7 @@ impl Executor {
         Self::make(choice().io, SHARD_BUFFER_BYTES)
     }
 
-    /// Makes an executor of the kind `io`, regardless of the kind that the process has chosen.
+    /// Makes an executor on io_uring or epoll as `io` specifies, regardless of which one the process uses by default.
     pub fn of(io: Io) -> io::Result<Self> {
         Self::make(io, OTHER_BUFFER_BYTES)
     }
@@ -65,8 +65,8 @@ impl Executor {
 
     /// Runs `future`, and the tasks that it starts, until it completes.
     ///
-    /// On epoll `future` itself is not in the queue of tasks, and each of its wake-ups costs a system call. So it should wait for
-    /// a task if it has much to do.
+    /// On epoll each wake-up of `future` itself costs a system call, unlike that of a spawned task. So `future` should spawn
+    /// work that wakes often as a task, and await that task.
     pub fn run<T>(&self, future: impl Future<Output = T>) -> T {
         let future: Pin<Box<dyn Future<Output = T> + '_>> = Box::pin(future);
         match &self.0 {

@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, AsRawFd, RawFd};
 
 use tokio::io::unix::AsyncFd;
 
-/// A socket or a timerfd. It is registered with epoll at its first wait, where an error can be returned.
+/// A socket or a timerfd. It is registered with epoll only when a task first waits for it, so that wrapping it cannot fail.
 #[derive(Debug)]
 pub(super) struct Polled<F> {
     /// The registration with epoll. Declared before `file`, so that it is dropped before the file is closed.

@@ -21,7 +21,7 @@ use rustix::io_uring::{
     io_uring_params,
 };
 
-/// A ring without requests, which shows what the kernel allows and supports.
+/// An io_uring ring that is set up only to test whether the kernel allows io_uring, and which operations it supports.
 pub(super) struct TrialRing(OwnedFd);
 
 #[allow(unsafe_code)]
@@ -33,11 +33,11 @@ impl TrialRing {
 
     /// Whether the kernel supports all `operations`.
     pub(super) fn supports(&self, operations: &[IoringOp]) -> io::Result<bool> {
-        // An `io_uring_probe`: 16 bytes of header, then 8 bytes for each operation, with its flags in the second `u16`. rustix's
-        // type cannot hold the operations of a kernel that is newer than its enum.
+        // A buffer for the kernel's `io_uring_probe`: a 16-byte header, then 8 bytes per opcode, with flags in the second `u16`.
+        // rustix's struct is not used: it stores opcodes as an enum, which lacks those of newer kernels.
         let mut probe = [[0_u16; 4]; 2 + 256];
         let place = probe.as_mut_ptr().cast_const().cast();
-        // SAFETY: the kernel writes the header and at most 256 operations, and keeps no pointer.
+        // SAFETY: `probe` has space for all that the kernel writes: a header and 256 entries. The kernel keeps no pointer to it.
         unsafe {
             io_uring::io_uring_register(&self.0, IoringRegisterOp::RegisterProbe, place, 256)
         }?;
@@ -65,7 +65,8 @@ thread_local! {
     static COOPERATIVE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether to add `COOP_TASKRUN` to the io_uring ring that glommio sets up with `flags`, and which ring glommio sets up next.
+/// Returns whether the ring being set up gets `COOP_TASKRUN`, and which ring follows. For each executor, glommio sets up a main,
+/// an `IOPOLL` and a latency ring, in this order. Only the main ring gets the flag.
 fn plan(next: Next, flags: IoringSetupFlags) -> (bool, Next) {
     if flags.contains(IoringSetupFlags::IOPOLL) {
         return (false, Next::Latency);
@@ -100,7 +101,7 @@ mod linked {
         let (cooperative, next) = plan(NEXT.get(), flags);
         NEXT.set(next);
         if cooperative {
-            // SAFETY: the caller guarantees that `params` is valid and not shared. A refused setup leaves it unchanged.
+            // SAFETY: the caller guarantees that `params` is valid and not shared. A failed `io_uring_setup` does not modify it.
             let ring = unsafe {
                 (*params).flags = flags | IoringSetupFlags::COOP_TASKRUN;
                 io_uring_setup(entries, params)

@@ -70,7 +70,7 @@ fn spawn_on_epoll<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> Kind<
     Kind::Epoll(Handle(Some(tokio::task::spawn_local(rest))))
 }
 
-/// Wakes a task of tokio, or remembers the wake-up until that task exists.
+/// The waker of a future that is polled once before it is spawned on tokio. It remembers a wake-up that comes in between.
 #[derive(Default)]
 struct Relay {
     is_woken: AtomicBool,
@@ -83,7 +83,7 @@ impl Wake for Relay {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        // Waker and task both swap the flag, so no wake-up is lost: the task sees the flag, or the waker sees the task.
+        // No wake-up is lost if `self.task` is not set yet: the tokio task sets it first, and then swaps `is_woken` too.
         if !self.is_woken.swap(true, AcqRel)
             && let Some(task) = self.task.get()
         {

@@ -28,7 +28,7 @@ thread_local! {
     pub(super) static EPOLL: RefCell<Option<Rc<Timers>>> = const { RefCell::new(None) };
 }
 
-/// Marks this thread as that of an epoll executor until it is dropped.
+/// A guard: until it is dropped, new timers on this thread belong to an epoll executor instead of glommio.
 pub(super) struct Entered(Option<Rc<Timers>>);
 
 impl Entered {
@@ -88,7 +88,7 @@ impl Future for Timer {
     }
 }
 
-/// A timer on epoll. It has expired once [`Timers::expire`] has removed it, so its first poll is always pending.
+/// A timer on epoll. Its first poll only registers it, and is always pending. It is ready once [`Timers::expire`] has removed it.
 struct Entry {
     timers: Rc<Timers>,
     at: Instant,
@@ -122,11 +122,12 @@ pub(super) struct Timers {
     waiting: RefCell<BTreeMap<(Instant, u64), Waker>>,
     last_id: Cell<u64>,
     alarm: Polled<OwnedFd>,
-    /// When the timerfd expires. It is not moved when a timer is dropped, so a timeout that is not needed costs no system call.
+    /// When the timerfd expires. Dropping a timer does not re-arm the timerfd, so cancelling a timeout costs no system call.
     rings_at: Cell<Option<Instant>>,
     /// Whether a timer expires within [`SOON`], so that the timers are checked without waiting for the timerfd.
     is_due: Cell<bool>,
-    /// Waker of the task that expires timers. Unset while that task yields: a wake-up would resume it before packets are polled.
+    /// Waker of the task that expires timers. `None` while that task yields to let tokio poll the sockets: a wake-up would end
+    /// the yield too early.
     driver: Cell<Option<Waker>>,
 }
 

@@ -13,7 +13,7 @@ const BLOCKS_PER_PAGE: u64 = 8;
 pub struct Usage {
     /// Page faults that had to wait for a disk.
     pub major_faults: u64,
-    /// Pages that were read from a disk, with those that were requested ahead and caused no fault.
+    /// Pages that were read from a disk, including read-ahead, which causes no page fault.
     pub pages_read: u64,
 }
 

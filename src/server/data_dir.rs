@@ -118,7 +118,7 @@ impl DataDir {
         })
     }
 
-    /// Locks `file`, unless it is locked already under another name.
+    /// Locks `file` with `flock`, unless this `DataDir` has already locked the same inode through another path.
     fn hold(&mut self, file: File) -> io::Result<()> {
         let id = |file: &File| file.metadata().map(|found| (found.dev(), found.ino()));
         let new = id(&file)?;

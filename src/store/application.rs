@@ -25,7 +25,7 @@ pub(super) struct Application {
 #[derive(Debug)]
 pub(super) struct Paused {
     pub(super) index: Index,
-    /// The outcomes of the paused entry's requests that are already applied.
+    /// The outcomes of the requests applied so far, in a raft entry that takes several passes to apply.
     pub(super) outcomes: Vec<Outcome>,
     pub(super) progress: Progress,
 }
@@ -39,7 +39,7 @@ pub(super) struct Progress {
     pub(super) changes: u32,
     pub(super) drafting: Drafting,
     pub(super) txn: txn::Progress,
-    /// Number of leases that a `LeaseExpiry` request has processed.
+    /// In a request that expires a list of leases: the position of the next lease to expire.
     pub(super) leases: usize,
     pub(super) copied: mirror::Unwritten,
     pub(super) v2: v2::Progress,

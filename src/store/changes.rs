@@ -16,7 +16,7 @@ use super::walk::is_newest;
 
 /// The most changes in one block of an export to etcd's format.
 const CHANGES_MAX: usize = 32 * 1024;
-/// Measuring a value of this many bytes counts as one more record against the budget of [`Measure::step`].
+/// [`Measure::step`] handles a limited number of records per call. A value counts as one extra record per this many bytes.
 const RECORD_BYTES: usize = 1024;
 
 /// One change of one key: number `sub` in revision `main`.

@@ -142,7 +142,7 @@ impl Check<'_> {
         }
     }
 
-    /// Compares each version with the next newer one of its key.
+    /// Checks that each key's `version` and `create_revision` are consistent across its history, and checks live keys' leases.
     fn versions(&mut self) {
         let reader = self.view.snapshot();
         // The previously visited entry: `(key, Some((create_revision, version)))`, or `(key, None)` for a deletion.
@@ -176,7 +176,8 @@ impl Check<'_> {
         }
     }
 
-    /// Checks that the table `attached` has no extra records. A count suffices: [`Check::attached`] found the expected ones.
+    /// Checks that there are as many lease-to-key records as live keys with a lease. Each such key's record was found earlier, so
+    /// equal counts rule out stray records.
     fn attachments(&mut self) {
         let records = self.view.snapshot().cursor_at(keys::ATTACHED_BEGIN);
         let attached = records.map_while(|(key, _)| keys::attached_key(key)).count() as u64;

@@ -159,8 +159,8 @@ pub fn raised_version(entry: &Bytes) -> Option<Version> {
     ClusterVersion::decode(message).ok().map(|request| request.version())
 }
 
-/// Marks an entry that was translated from etcd's log. Other members may have its result from etcd itself, so it is applied by
-/// etcd's rules: alarms stop no request of v2, and compares have no limit.
+/// Marks an entry that was translated from etcd's log. Other members may have applied it while they still ran etcd, so Urd must
+/// get the same result: alarms block no v2 request, and a transaction may compare any number of keys.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct FromEtcd {
     /// How much etcd raises its v2 index for this entry, at most 2. etcd keeps its members in the v2 store.
@@ -188,7 +188,7 @@ pub struct MemberAdd {
     /// The most learners allowed. The entry carries the proposer's setting, so that all members decide alike.
     #[prost(uint64, tag = "4")]
     pub learners_max: u64,
-    /// The learner becomes a voter once it has caught up. Needs `Feature::AutoPromotion`.
+    /// Whether the added learner is promoted automatically once it has caught up. Needs `Feature::AutoPromotion`.
     #[prost(bool, tag = "5")]
     pub auto_promotes: bool,
 }
@@ -265,7 +265,7 @@ impl Command {
         }
     }
 
-    /// Whether `is_value_valid` accepts every value of a compressed put or transaction, or of a migration step. True for others.
+    /// Whether `is_value_valid` accepts every value in a `CompressedPut`, `CompressedTxn` or `Mirror`. True for other requests.
     fn all_values(&self, is_value_valid: impl Fn(Value<'_>) -> bool) -> bool {
         let is_valid = |marked: &[u8]| compressed::value(marked).is_some_and(&is_value_valid);
         match self {
@@ -539,7 +539,7 @@ impl Batch {
         if is_readable { Ok((requests, changes)) } else { Err(DecodeError::Value) }
     }
 
-    /// Decodes a raft entry, and calls `each` with each request and its user. Returns `Some` for an entry from etcd's log.
+    /// Decodes a raft entry, and calls `each` with each request and its user. Returns the entry's `FromEtcd` marker, if any.
     fn for_each_request(
         mut entry: Bytes,
         mut each: impl FnMut(Command, Option<Caller>),
@@ -552,7 +552,7 @@ impl Batch {
         if found != FORMAT_VERSION {
             return Err(DecodeError::Version { found });
         }
-        // A decoded caller record that waits for its request, with its offset in the entry for error messages.
+        // The user who sent the entry's next request, and the offset of the record that names the user, for error messages.
         let mut caller: Option<(usize, Caller)> = None;
         let mut origin = None;
         while entry.has_remaining() {

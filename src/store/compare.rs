@@ -25,13 +25,14 @@ pub(super) struct Compares {
     held: usize,
     /// The keys that a paused compare has yet to visit. `None` if no compare is paused.
     rest: Option<Bounds>,
-    /// Work spent on compared keys and values, for the transaction's limit. Only live keys count, so all members agree on it.
+    /// Cost of the keys and values compared so far; a transaction that exceeds a limit is rejected. Deleted keys cost nothing, so
+    /// that all members compute the same cost.
     compared: u64,
 }
 
 impl Compares {
-    /// Whether all of `compares` hold in the newest state of `reader`. With `is_limited`, fails after
-    /// [`limits::COMPARED_KEYS_MAX`].
+    /// Whether all of `compares` hold in the newest state of `reader`. With `is_limited`, fails once the transaction has compared
+    /// over [`limits::COMPARED_KEYS_MAX`] more keys than the store has. Bytes of compared values count towards that limit too.
     pub(super) fn all_hold(
         &mut self,
         reader: &Reader,
@@ -84,7 +85,8 @@ impl Compares {
     }
 }
 
-/// Whether a compare tests values for greater or less, and so reads values of any length. Equality checks the length first.
+/// Whether a compare tests values with `>` or `<`. Unlike `=` and `!=`, these must read a stored value even if the lengths
+/// differ.
 pub(super) fn orders_values(compare: &Compare) -> bool {
     compare.target == CompareTarget::Value as i32
         && [CompareResult::Greater as i32, CompareResult::Less as i32].contains(&compare.result)
@@ -98,8 +100,8 @@ pub(super) fn given_value(compare: &Compare) -> &[u8] {
     }
 }
 
-/// Compares a key's field with the value in the request, and returns the bytes of the key's value that this has read. A missing
-/// value or one of another type counts as zero or empty. An unknown target is equal to anything.
+/// Orders the key's target field against the operand in `compare`. Also returns how many bytes of the stored value were read. An
+/// operand that is missing or of the wrong type counts as zero or empty. An unknown target gives `Equal`.
 fn order(compare: &Compare, live: Option<&Live<'_>>) -> (Ordering, usize) {
     let Ok(target) = CompareTarget::try_from(compare.target) else { return (Ordering::Equal, 0) };
     let record = live.map(|live| live.record);

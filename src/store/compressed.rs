@@ -14,11 +14,10 @@ use super::value::{Form, Value};
 const COMPRESSED_BYTES_PER_REQUEST: usize = 1 << 20;
 /// Values shorter than this are not compressed: they would save too little to justify decompression on each read.
 pub const VALUE_BYTES_MIN: usize = 1536;
-/// A value is stored compressed only if it shrinks to this fraction or less. Random letters and digits, such as passwords and
-/// base64 data, shrink to three quarters and take twice as long to read.
+/// A value is stored compressed only if it shrinks to this fraction or less. This excludes random text such as base64, for which
+/// compression would save only a quarter and double the time of a read.
 const KEPT_PARTS: (usize, usize) = (2, 3);
-/// Values with a higher compression ratio stay plain. Otherwise responses could take any multiple of the memory that the data
-/// take on disk.
+/// Values with a higher compression ratio are stored uncompressed, so that little data on disk cannot expand to a huge response.
 const SHRINKAGE_MAX: usize = 32;
 
 /// A copy of the put with a compressed value. `None` if that saves too little.

@@ -14,7 +14,7 @@ use zstd::zstd_safe::{CParameter, find_frame_compressed_size, get_frame_content_
 
 use super::dictionary::DICTIONARY;
 
-/// zstd's fastest level with entropy coding for all parts. Level 3 saves another 3 % and takes half as long again.
+/// zstd's fastest level that still entropy-codes literals. Level 3 saves another 3 % of the size, and takes 50 % longer.
 /// `.cargo/config.toml` leaves the algorithms of higher levels out of the build.
 const LEVEL: i32 = 1;
 

@@ -46,7 +46,8 @@ impl RecentCounts {
         self.lock().iter().filter(contains).min_by_key(|counted| counted.keys).cloned()
     }
 
-    /// Caches a range's key count in place of `replaced`, the previous page's, so that one paginated list cannot evict others.
+    /// Caches a range's key count, and drops `replaced`, the count for the previous page of the same paginated list. So each list
+    /// takes one cache slot, and does not evict the counts of other lists.
     fn remember(&self, counted: RangeCount, replaced: Option<&Arc<RangeCount>>) {
         let mut recent = self.lock();
         recent.retain(|other| !replaced.is_some_and(|replaced| Arc::ptr_eq(replaced, other)));
@@ -72,7 +73,8 @@ struct OldCount {
     recent: Arc<RecentCounts>,
     bounds: Bounds,
     until: ChangeId,
-    /// A cached count of a range that begins earlier. If set, only its keys before `bounds` are counted, and subtracted.
+    /// The cached key count of a range with the same end as `bounds` and an earlier start. If set, the result is this count minus
+    /// the keys between the two starts.
     larger: Option<Arc<RangeCount>>,
     count: Count,
 }
@@ -104,7 +106,7 @@ impl Counter {
         self.keys += u64::from(self.is_walked);
     }
 
-    /// Returns the number of keys in the range, after the scan has stopped. `None` if `budget` ran out first: call it again.
+    /// Returns a range response's `count`, once its key-values are read. `None` if `budget` ran out first: call it again.
     pub(super) fn finish(&mut self, reader: &Reader, budget: &mut usize) -> Option<u64> {
         let Some(old) = &mut self.old else { return Some(self.keys) };
         let OldCount { recent, bounds, until, larger, count } = &mut **old;

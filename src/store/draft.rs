@@ -40,10 +40,10 @@ pub struct Draft {
 /// A read of the key-values for one operation's response, postponed until the entry is applied and published.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct DeferredRead {
-    /// The operation that the read belongs to, counting ranges, puts and deletions from 0, nested ones included.
+    /// Which operation of the request gets the key-values. Counts ranges, puts and deletions from 0, nested ones included.
     pub(super) operation: usize,
     request: RangeRequest,
-    /// The postponed read sees the store as it was right after this change.
+    /// The response's key-values are read from the store as it was right after this change.
     until: ChangeId,
 }
 

@@ -30,7 +30,7 @@ use super::walk::{Bounds, Direction, Progress, Walk};
 
 /// The name of etcd's bucket of keys, which HashKV hashes first.
 const BUCKET: &[u8] = b"key";
-/// Cost of hashing one change, besides its bytes, in the budget of a step.
+/// Fixed overhead that each hashed change adds to its size, when it is charged to the `budget_bytes` of a `step` call.
 const CHANGE_COST_BYTES: usize = 64;
 /// Bytes that are hashed at once: CRC-32C is several times as fast on long pieces.
 const PIECE_BYTES: usize = 32 << 10;
@@ -53,9 +53,9 @@ pub struct HashScan {
     revision: Revision,
     /// The compacted revision. Up to it, superseded changes and tombstones are not hashed, whether removed yet or not.
     compacted: Revision,
-    /// Superseded key versions up to the compacted revision, which HashKV skips. `None` until `find_kept` has finished.
+    /// Superseded key versions up to the compacted revision, which HashKV skips. `None` until the scan begins to collect them.
     replaced: Option<Replaced>,
-    /// A resumable search for any live key at `revision`. Without one, etcd's HashKV covers all changes that compaction keeps.
+    /// A resumable search for any live key at `revision`: etcd's HashKV treats compacted revisions differently if there is none.
     search: Walk,
     hash: u32,
     next: ChangeId,
@@ -125,12 +125,12 @@ impl HashScan {
         })
     }
 
-    /// HashKV covers a change up to the compacted revision only if it is its key's newest at the revision returned here: the
-    /// requested one, or the compacted one if no key is live then. `None` if `budget` ran out first.
+    /// Of the key versions up to the compacted revision, HashKV includes only those still current at a certain revision. Returns
+    /// that revision: the requested one, or the compacted one if the requested one has no live key. `None` if `budget` runs out.
     fn find_kept(&mut self, view: &View, budget: &mut usize) -> Option<Revision> {
         let compacted = self.compacted;
         if compacted < Revision(0) || self.revision < Revision(0) {
-            // No compaction yet, or a negative revision was requested: no compacted change is hashed, so no search is needed.
+            // Nothing is compacted, or the requested revision is negative: the hash includes no compacted revision anyway.
             return Some(compacted);
         }
         let mut kept = compacted;
@@ -194,7 +194,7 @@ fn encode_change(id: ChangeId, change: &Change<'_>, out: &mut BytesMut) {
 pub struct TreeHash {
     view: View,
     hash: u32,
-    /// The key of the next table record to hash. `None` after the last one.
+    /// The next key to hash in the store's unversioned tables, such as leases and users. `None` once all are hashed.
     next: Option<Vec<u8>>,
     next_change: urd_engine::ChangeId,
 }

@@ -145,7 +145,7 @@ pub(super) fn is_auth(key: &[u8]) -> bool {
     matches!(key.first(), Some(&(AUTH | USER | ROLE)))
 }
 
-/// Whether a record has a valid key for its table, and a cluster version has one byte. `auth` and `v2` check their own records.
+/// Whether `key` is well-formed for its table. Checks `value` only for the cluster version. Not for the tables of auth and v2.
 pub(super) fn is_sound(key: &[u8], value: &[u8]) -> bool {
     match key.first() {
         Some(&LEASE | &MEMBER | &REMOVED) => key.len() == LEASE_KEY_BYTES,

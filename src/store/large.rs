@@ -39,7 +39,7 @@ pub struct LargeRead {
     begun: Bytes,
     /// The response's reads of ranges and `prev_kv`s whose encoded size is still to be measured, in order.
     waiting: std::vec::IntoIter<DeferredRead>,
-    /// The read of key-values that is being measured: its operation's position in the response, its scan, and its size so far.
+    /// The range or `prev_kv` read whose encoded size is being computed: (index of its operation, its scan, the size so far).
     current: Option<(usize, Box<Scan>, Measure)>,
     measured: VecDeque<Measured>,
     /// Encoded size of the large response's key-values, counting only the ranges and `prev_kv`s that are completely measured.
@@ -137,7 +137,7 @@ impl LargeRead {
 struct Layout {
     message: Message,
     measured: VecDeque<Measured>,
-    /// Number of the response's ranges, puts and deletions that are laid out so far. It identifies the next one's key-values.
+    /// Index of the next range, put or deletion to add to the response. Used to find that operation's key-values in `measured`.
     operation: usize,
 }
 
@@ -168,7 +168,8 @@ impl Layout {
         }
     }
 
-    /// Appends to the outgoing message the scan for the next operation's key-values. `None` if that operation reads none.
+    /// Adds the key-values of the response's next range, put or deletion, as a scan that runs while the response is sent. `None`
+    /// if that operation reads no key-values.
     fn add_key_values(&mut self, tag: u8) -> Option<ScanEnd> {
         let operation = self.operation;
         self.operation += 1;
@@ -179,7 +180,7 @@ impl Layout {
         Some(end)
     }
 
-    /// Adds an element of `TxnResponse.responses`. Its tags and lengths go into a placeholder, once the lengths are known.
+    /// Adds an element of `TxnResponse.responses`. The protobuf tags and lengths before it are filled in once its size is known.
     fn add_to_txn(&mut self, response: Option<Operation>) {
         let (place, before) = (self.message.pieces.len(), self.message.left);
         self.message.push_bytes(Bytes::new());

@@ -78,7 +78,7 @@ pub enum LeaseChange {
     Released {
         id: LeaseId,
     },
-    /// The leases that were kept alive after a migration may now expire. etcd may have renewed them until now.
+    /// All leases migrated from etcd may expire from now on. Their TTLs start over, since etcd may have just renewed them.
     HoldEnded,
 }
 

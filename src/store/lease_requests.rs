@@ -76,7 +76,7 @@ impl Leases<'_, '_> {
         find(self.writer.engine(), id).filter(|lease| lease.granted <= as_of)
     }
 
-    /// Deletes a lease's keys until `work` is spent. The lease itself is removed last, so that the next call still finds it.
+    /// Deletes a lease's keys, and then the lease. Returns `Pending` when the budget `work` is spent: call it again to continue.
     fn remove(&mut self, id: LeaseId, expired: bool, work: &mut usize) -> Poll<()> {
         ready!(self.writer.delete_attached(id, work));
         spend(work, work::OPERATION);

@@ -201,8 +201,8 @@ impl Store {
         self.publish();
     }
 
-    /// Makes a store with etcd's data continue etcd's cluster after the entry at `index` and `term`. Sets a fixed cluster
-    /// version, so that all members have the same one, whichever release converts their data.
+    /// Sets up a store converted from etcd's files with etcd's members, to continue the raft log after `index` and `term`. The
+    /// cluster version is a constant, so that members agree on it even if different Urd releases convert their files.
     pub fn continue_cluster(
         &mut self,
         members: &[Member],
@@ -215,7 +215,7 @@ impl Store {
         self.set_members(members);
     }
 
-    /// Sets the members of a store that has none: a new one, or one from a release without that table. Publishes the store.
+    /// Sets and publishes the members of a store that has none: a new store, or one from a release that did not store members.
     pub fn set_members(&mut self, members: &[Member]) {
         assert!(self.state.members.is_empty(), "invariant: the store has no members");
         members.iter().for_each(|member| write(&mut self.engine, member));
@@ -228,8 +228,8 @@ impl Store {
         is_removed(&self.engine, id)
     }
 
-    /// Keeps `member` as the only member, and marks the others as removed. This is not in the log: make a checkpoint of it
-    /// before anything else is written.
+    /// Keeps `member` as the only member, and marks the others as removed. No raft entry records this change, so the caller must
+    /// make a checkpoint before any other write.
     pub fn force_new_cluster(&mut self, member: &Member) {
         for other in self.state.members.to_vec().iter().filter(|other| other.id != member.id) {
             remove(&mut self.engine, MemberId(other.id));

@@ -117,7 +117,7 @@ impl<'a> Writer<'a> {
         self.write((place, previous.map_or(0, |previous| previous.lease)), at, key, record);
     }
 
-    /// Looks up a key. Returns where the index takes its next change, and its newest version if it is live.
+    /// Looks up a key. Returns the index position at which to insert its next change, and its newest version if the key exists.
     #[inline]
     fn place(&self, key: &[u8]) -> (InsertionPoint, Option<Record<'_>>) {
         let (place, entry) = self.engine.place(key);
@@ -170,7 +170,7 @@ impl<'a> Writer<'a> {
         })
     }
 
-    /// Deletes keys in rounds, until none or no `work` is left. In each round `collect` finds keys for up to `ROUND_WORK`.
+    /// Deletes keys in batches, until none is left or the budget `work` is spent. `collect` finds the keys of each batch.
     fn delete_rounds(
         &mut self,
         work: &mut usize,
@@ -188,7 +188,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Attaches a key to a lease, or detaches it. This needs no look-up, because the key's newest version names its lease.
+    /// Attaches a key to a lease, or detaches it. Does no look-up: the caller must know that the key is in the opposite state.
     fn set_attached(&mut self, lease: LeaseId, user_key: &[u8], is_attached: bool) {
         if lease != Lease::NONE {
             keys::attached(&mut self.scratch.key, lease, user_key);
@@ -233,7 +233,7 @@ pub(super) fn check_put(reader: &Reader, request: &PutRequest) -> Result<(), Rej
     Ok(())
 }
 
-/// The keys to delete, in one allocation. They are collected first, because a walk cannot continue in a changed engine.
+/// The keys to delete, in one allocation. They are collected first, because a deletion would invalidate the iterator over them.
 #[derive(Debug, Default)]
 struct Victims {
     bytes: Vec<u8>,

@@ -114,7 +114,7 @@ fn for_each_operation(response: &mut Operation, visit: &mut impl FnMut(&mut Oper
 }
 
 impl View {
-    /// Reads all key-values that a response lacks, at once. The view must be the one that has published the request.
+    /// Fills in all key-values of a draft response at once. Call it on the first view published after the request was applied.
     pub fn complete(&self, response: Response) -> Response {
         let Response::Draft(draft) = response else { return response };
         draft.complete(self, usize::MAX).expect("invariant: work is left")

@@ -24,11 +24,11 @@ use super::walk::{Bounds, newest, walk_newest};
 /// Cost of one look-up in a prefetch's byte budget.
 const LOOKUP_COST_BYTES: usize = 64;
 
-/// Commands whose keys are looked up in one batch, if the index is in memory. From the disk, the limit is `KEYS_TOGETHER`.
+/// Most commands whose keys are looked up together if the index is in memory. If it is on disk, `KEYS_TOGETHER` applies.
 const COMMANDS_TOGETHER: usize = 32;
 const KEYS_TOGETHER: usize = 128;
 
-/// The newest versions of the keys that some commands of an entry put.
+/// Index look-ups made in advance for a range of a raft entry's commands: the newest version of each key that they put.
 #[derive(Debug)]
 pub struct LookUp {
     pub(super) commands: Range<usize>,
@@ -36,7 +36,7 @@ pub struct LookUp {
 }
 
 impl LookUp {
-    /// Looks up the keys put by the first few of `batch`'s commands in the range `commands`. The result has the range it covers.
+    /// Looks up the keys that the range `commands` of `batch` puts. May stop early: the result's `commands` is the part covered.
     pub(super) fn of(
         reader: &Reader,
         batch: &Batch,
@@ -72,7 +72,7 @@ fn put_keys(commands: &[Command]) -> impl Iterator<Item = &[u8]> {
 }
 
 impl View {
-    /// Looks up the keys that these commands of an entry put.
+    /// Looks up the newest version of each key that is put by the range `commands` of `batch`.
     pub fn look_up(
         &self,
         batch: &Batch,
@@ -138,7 +138,7 @@ impl Prefetch<'_> {
             | Command::ClusterVersion(_)
             | Command::Downgrade(_)
             | Command::Auth(_)
-            // Migration steps are not prefetched: the leader waits for each outcome, so slow applying only throttles them.
+            // Migration steps need no prefetch: the leader awaits each one's outcome, so slow disk reads only slow the migration.
             | Command::Mirror(_) => {}
             Command::V2(request) => v2::prefetch(self.view, request, self.budget),
             Command::V2Expiry(request) => v2::prefetch_expiry(self.view, request, self.budget),
@@ -179,7 +179,7 @@ impl Prefetch<'_> {
     /// Prefetches the keys of a range, and with `whole` their values.
     fn walk(&mut self, key: &[u8], range_end: &[u8], whole: bool) {
         let (reader, mut budget) = (self.view.snapshot(), self.budget);
-        // An unfinished walk is not resumed: keys beyond the budget are read when the request is applied.
+        // Stop when the prefetch's byte budget is spent. The range's remaining keys are read when the request is applied.
         _ = walk_newest(reader, &mut Bounds::new(key, range_end), &mut budget, |live| {
             let value = if whole { live.record.value.stored_bytes() } else { &[] };
             if self.spend(LOOKUP_COST_BYTES + value.len()) {

@@ -12,7 +12,7 @@ use super::record::Live;
 use super::scan::{Length, Scan, ScanEnd, Sink};
 use super::view::View;
 
-/// The most bytes that a range scan charges to its budget for a key-value that it only measures, without reading the value.
+/// When a scan only computes a response's size, it reads no values. A key-value then uses at most this much of a step's budget.
 const MEASURED_BYTES_MAX: usize = 512;
 
 /// Encodes the response to a `RangeRequest` in steps of bounded work, which all read the same view of the store.
@@ -24,7 +24,7 @@ pub struct RangeScan {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// The step's budget is spent, and the scan needs another step.
+    /// This step of the range scan has used up its `budget_bytes`, and another step is needed.
     More,
     /// The scan has encoded all key-values of the range. Holds the other fields of the `RangeResponse`.
     Done(RangeTail),
@@ -33,7 +33,7 @@ pub enum Step {
 /// The result of the first step of a range scan: finished, or a scan to continue.
 #[derive(Debug)]
 pub enum Begun {
-    /// The first step's budget is spent. The scan continues with the rest of the range.
+    /// The range was too large for the scan's first step. Holds the scan of the rest.
     More(Box<RangeScan>),
     /// The scan's first step has encoded the whole range. Holds the fields of the `RangeResponse` besides its key-values.
     Done(RangeTail),
@@ -54,7 +54,7 @@ impl RangeScan {
         Ok(Self { scan: scan(&view, request)?, view })
     }
 
-    /// Begins a range scan with its first [step](Self::step). Clones `view` only if the range exceeds the budget, as few do.
+    /// Runs the first [step](Self::step) of a range scan. Clones `view` only if more steps are needed, which is rare.
     pub fn begin(
         view: &View,
         request: &RangeRequest,
@@ -132,7 +132,7 @@ impl Sink for Length {
     fn push(&mut self, live: &Live<'_>, shape: Shape) -> usize {
         let bytes = KeyValueFields::of(live, shape).field_len();
         self.0 += bytes as u64;
-        // Cap the cost in the scan's budget: computing the size does not read the value.
+        // A large value uses little of this step's byte budget, because only its length is read.
         bytes.min(MEASURED_BYTES_MAX)
     }
 }

@@ -214,8 +214,8 @@ impl Scan {
         }
     }
 
-    /// Adds up the size of all key-values that [`Scan::step`] has still to yield, until `budget` is spent or the end is
-    /// reached. `measure` keeps the progress. Call [`Scan::step`] only before the first or after the last of these calls.
+    /// Adds up in `measure` the size of the range's remaining key-values, without consuming them. `None` if `budget` runs out:
+    /// call it again, with no call of [`Scan::step`] in between.
     pub(super) fn measure(
         &mut self,
         reader: &Reader,

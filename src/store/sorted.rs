@@ -110,8 +110,8 @@ impl Sorted {
         }
     }
 
-    /// Moves the keys from the sorting map to the result queue and frees the values by which they were sorted, until the work
-    /// `budget` is spent. Call it after the last insertion.
+    /// Prepares the sorted keys for `Sorted::visit`, and frees the values by which they were sorted. Call it after the last
+    /// insertion, and again while it returns `More`, which means that the work `budget` is spent.
     pub(super) fn settle(&mut self, budget: &mut usize) -> Progress {
         while let Some(((sort_key, _), key)) = self.sorting.pop_first() {
             self.held_bytes -= SORTING_BYTES - SORTED_BYTES + sort_key.value_bytes();

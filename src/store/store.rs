@@ -30,9 +30,9 @@ pub struct Store {
     pub(super) state: State,
     /// The state that readers see: a copy made by the last [`Store::publish`].
     published: State,
-    /// Superseded changes before this revision may be missing, because their removal has begun.
+    /// The revision up to which a compaction has begun to remove old versions of keys, so that they may be missing.
     pub(super) started_compaction: Revision,
-    /// The last compaction since the store was opened, with the compacted revision before it.
+    /// The compacted revision before and after the last compaction. `None` if there was none since the store was opened.
     compaction: Option<Compaction>,
     pub(super) scratch: Scratch,
     pub(super) application: Application,
@@ -122,8 +122,8 @@ impl Store {
         (self.state.meta.applied, self.state.meta.term) = (applied, term);
     }
 
-    /// The revision of the last compaction, if its superseded changes are still to be removed. `None` while a migration may still
-    /// bring older changes.
+    /// The revision of the last compaction, if the engine has yet to remove the old versions of keys. `None` while a migration is
+    /// still copying changes up to that revision.
     pub fn pending_compaction(&self) -> Option<Revision> {
         let Meta { compacted, finished_compaction, .. } = self.state.meta;
         let is_complete =
@@ -212,7 +212,7 @@ impl Store {
     fn publish_engine(&mut self) {
         assert!(!self.is_applying(), "invariant: readers see whole entries");
         if self.is_copying() {
-            // Drop the cached range counts: a migration that copies a snapshot adds changes at older revisions.
+            // Drop the cached key counts of ranges: a migration's initial copy adds keys at past revisions, which outdates them.
             self.state.recent_counts = Arc::default();
         }
         self.engine.insert(META_KEY, &self.state.meta.encode());

@@ -62,7 +62,7 @@ impl View {
         loop {
             let found = cursor.next().filter(|(stored, _)| table.key(stored, &mut key).is_some());
             let Some((_, value)) = found else {
-                // After the last lease, continue with the negative ids: the engine sorts them first, but etcd sorts them last.
+                // After the highest lease id, continue with the negative ids: the engine sorts them first, and etcd last.
                 if !std::mem::take(&mut is_first_half) {
                     return;
                 }

@@ -49,7 +49,7 @@ fn kv_key(key: &[u8], id: ChangeId) -> Vec<u8> {
     encoded
 }
 
-/// Decodes a record of the B+tree's table `rev` into the change's id and the user key.
+/// Decodes a record of the B+tree's table of changes by revision (`rev`) into the change's id and the user key.
 fn read_rev<'a>(key: &[u8], mut value: &'a [u8]) -> Option<(ChangeId, &'a [u8])> {
     let (main, sub) = key.get(1..)?.split_first_chunk()?;
     let (main, sub) = (i64::from_be_bytes(*main), u32::from_be_bytes(sub.try_into().ok()?));
@@ -68,7 +68,7 @@ pub(crate) struct FromTree {
     last: Option<Vec<u8>>,
     /// Revision of a compaction that was interrupted in the B+tree, or -1. Key versions that it would have removed are skipped.
     compacted: Revision,
-    /// Number of tree records read, for progress reports. A change has two records, in `rev` and in `kv`.
+    /// Number of B+tree records read, for progress reports. Each change has two: one ordered by revision, and one by key.
     read: u64,
 }
 
@@ -81,7 +81,8 @@ impl FromTree {
         let meta = meta.ok_or_else(|| {
             tree.invalid("the store's numbers do not match the meta page".to_owned())
         })?;
-        // During a migration from etcd, keep superseded key versions: the migration has copied them, and expects to find them.
+        // The conversion drops the key versions that an interrupted compaction has left, except during a migration from etcd,
+        // which expects to find all versions that it has copied.
         let is_migrating =
             tree.records(MIRROR_KEY).next().is_some_and(|(key, _)| key == MIRROR_KEY);
         let has_gaps = meta.finished_compaction != meta.compacted && !is_migrating;
@@ -89,7 +90,7 @@ impl FromTree {
         Ok(Self { tree, last: None, compacted, read: 0 })
     }
 
-    /// Estimates the peak disk space of the engine files that the B+tree is converted to, including the inputs of a merge.
+    /// Estimates the peak disk space for converting the B+tree to engine files, including the temporary space for merging them.
     pub(crate) fn bytes_needed(&self) -> u64 {
         let sizes = self.tree.records(&[]).map(|(key, value)| match key.first() {
             Some(&REV) => 3 * value.len() + 80,
@@ -173,7 +174,7 @@ impl View {
         while let Some((key, value)) = tables.next_if(|(key, _)| *key < &[REV][..]) {
             add(key, value, false)?;
         }
-        // Collect the deletions at the compacted revision from the history, because the index may have dropped them.
+        // The B+tree needs the tombstones at the compacted revision. Take them from the history: the index may have dropped them.
         let mut deleted = Vec::new();
         for change in reader.changes(Default::default()) {
             let id = ChangeId::from(change.id);
@@ -206,7 +207,7 @@ impl View {
                 add(&key, DELETION, false)?;
                 continue;
             };
-            // Take the record from the history, not from the index: the loop over all changes has verified that copy.
+            // Read this key version from the history, not the index: this function has already verified the history's copy.
             let version = Live::known(reader, live.id).record;
             version.write_numbers(live.id, &mut record);
             record.extend_from_slice(version.value.stored_bytes());

@@ -79,11 +79,10 @@ pub(super) struct Progress {
     /// Stack of the nested transactions whose chosen branch is being validated, the outermost first: whether the compares
     /// succeeded, and how many of the branch's operations are validated.
     choosing: Vec<(bool, usize)>,
-    /// Start key of an open-ended `DeleteRange` earlier in this transaction. A later put with `ignore_value` or `ignore_lease`
-    /// finds no key from here on. Other deletions need no tracking, since `validate` lets none of them overlap a put.
+    /// Start key of an earlier `DeleteRange` of this transaction that has no upper bound. A put with `ignore_value` or
+    /// `ignore_lease` at or above this key must fail. Other deletions are not tracked: `validate` rejects any that overlap a put.
     deleted_from: Option<Bytes>,
-    /// The branch that each transaction takes: first the outer one's, then those of the transactions nested in its branch, depth
-    /// first. `run` takes them from the front.
+    /// Whether the compares succeeded, for the outer transaction and each nested one that will run, in the order of execution.
     path: VecDeque<bool>,
     has_chosen: bool,
     /// While operations run: the responses of the transactions that have begun and not ended, the outermost first.

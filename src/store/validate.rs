@@ -63,8 +63,8 @@ pub fn lease_grant(request: &LeaseGrantRequest) -> Result<(), Rejected> {
     if request.ttl > limits::LEASE_TTL_MAX { Err(Rejected::LeaseTtlTooLarge) } else { Ok(()) }
 }
 
-/// Checks a transaction with all its operations. `ops_max` limits its longest list; a nested transaction may use the rest of
-/// its parent's limit.
+/// Checks a transaction with all its operations. `ops_max` limits the length of `compare`, `success` and `failure`. A nested
+/// transaction's limit is its parent's limit minus the length of the parent's longest list.
 pub fn txn(request: &TxnRequest, ops_max: usize) -> Result<(), Rejected> {
     txn_ops(request, ops_max)?;
     Changes::of(&request.success)?;
@@ -95,11 +95,14 @@ fn txn_op(op: &RequestOp, ops_max: usize) -> Result<(), Rejected> {
 
 /// The keys that a list of operations may put, and the ranges that it may delete.
 ///
-/// A transaction makes one revision, so it may change a key only once. Like etcd, this rejects a key that is put twice; a key
-/// that is put and deleted in one list; and a put in a nested transaction with a deletion around it or in an *earlier*
-/// sibling. Like etcd, it accepts the same put in both branches, because only one of them runs; a put in an earlier sibling
-/// than the deletion; and any put together with a deletion "from this key on", whose end `\0` etcd takes for the key `\0`, so
-/// that the range is empty. Such a transaction changes a key twice in one revision, which the sub-revision makes possible.
+/// Used to reject a transaction that changes a key twice, by etcd's rules. A put conflicts with another put of its key, and with
+/// a deletion of its key, also across nested transactions. As in etcd, there is no conflict:
+///
+/// - between the `success` and `failure` branches of a transaction, since only one of them runs;
+/// - between a put in one nested transaction and a deletion in a *later* one;
+/// - with a deletion whose `range_end` is `\0` ("from this key on"), which etcd's check treats as an empty range.
+///
+/// In the last two cases a key changes twice in one revision, with different sub-revisions.
 #[derive(Default)]
 struct Changes<'a> {
     puts: BTreeSet<&'a [u8]>,

@@ -119,8 +119,8 @@ impl<'a> Value<'a> {
         compression::decompress(self.stored_bytes(), space).expect(SOUND);
     }
 
-    /// Whether the value is compressed, and short enough to cache while it is sent in parts. A longer one is decompressed anew
-    /// for each part, so that many slow readers do not need much memory.
+    /// Whether the value is compressed, and short enough that a response sent in parts keeps a decompressed copy. Longer values
+    /// are decompressed again for each part, so that slow clients hold little memory.
     pub(super) fn is_kept_decompressed(self) -> bool {
         self.form != Form::Plain && self.len() <= BUFFER_BYTES_MAX
     }

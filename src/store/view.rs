@@ -42,7 +42,7 @@ pub(super) struct State {
 /// The last compaction since the store was opened.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Compaction {
-    /// The compacted revision before this compaction.
+    /// The revision up to which the store was already compacted when this compaction was requested.
     pub(super) from: Revision,
     pub(super) to: Revision,
 }
@@ -81,7 +81,7 @@ impl View {
         self.0.state.mirror.as_deref()
     }
 
-    /// The record that keeps etcd's leases from expiring after a migration, until an operator removes it.
+    /// Set after a migration while the leases copied from etcd must not expire here, because etcd may still renew them.
     pub fn hold(&self) -> Option<Hold> {
         self.0.state.hold
     }
@@ -91,8 +91,8 @@ impl View {
         Export::new(&self.0.snapshot)
     }
 
-    /// The lowest B+tree format that can hold this view's data. An older release must not ignore users and roles, or a migration,
-    /// and must not read compressed values as uncompressed ones.
+    /// The lowest B+tree format version that can hold this view's data. Auth data, a migration or compressed values raise it, so
+    /// that releases without these features refuse the file instead of misreading it.
     pub fn tree_format(&self) -> Format {
         let State { has_compressed, auth, mirror, hold, .. } = &self.0.state;
         match has_compressed {

@@ -71,8 +71,8 @@ impl Walk {
         Self { until, direction, rest: bounds, reads_values: false, done: false }
     }
 
-    /// Visits keys until none is left, the visitor breaks, or `budget` is spent: the bytes that the visitor returns, and a
-    /// fixed cost for each key. Reads at least one key, if there is one.
+    /// Visits keys until none is left, `visit` breaks, or `budget` is spent. Each key costs the byte count that `visit` returns,
+    /// plus a fixed amount. Reads at least one key, if there is one.
     pub(super) fn run(
         &mut self,
         reader: &Reader,
@@ -137,8 +137,8 @@ impl Walk {
     }
 }
 
-/// Visits the newest version of each live key in `rest`, until the visitor breaks or the work that it returns has spent `work`.
-/// After a pause, `rest` has the keys that are left. Deleted keys and old versions cost no work.
+/// Visits the newest version of each live key in the range `rest`, until `visit` breaks. Only the costs that `visit` returns are
+/// taken from the budget `work`. If it runs out, returns `Pending` and leaves the unvisited range in `rest`.
 pub(super) fn walk_newest<'a>(
     reader: &'a Reader,
     rest: &mut Bounds,

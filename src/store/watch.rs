@@ -17,7 +17,7 @@ use super::record::Live;
 use super::view::View;
 use super::walk::find;
 
-/// Cost of one change in the byte budget of reading events, besides the bytes that it yields.
+/// Reading the history for watchers has a budget in bytes. Each change costs this much of it, plus the size of its event.
 pub const CHANGE_COST_BYTES: usize = 256;
 
 /// Tags of `WatchResponse.events`, of the fields of `Event`, and of `KeyValue.mod_revision`.
@@ -63,9 +63,8 @@ impl Change<'_> {
     }
 }
 
-/// Calls `show` for the changes of these revisions, until `budget_bytes` are spent. It does not stop within a revision. Each
-/// change costs the bytes that `show` returns, and a fixed amount. Returns the next revision: the end, or the one after the
-/// view's newest, if all were shown.
+/// Calls `show` for each change in `revisions`, until `budget_bytes` are spent, but does not stop within a revision. A change
+/// costs the bytes that `show` returns, plus a fixed amount. Returns the revision at which the next call must continue.
 pub fn for_each_change(
     view: &View,
     revisions: Range<Revision>,
@@ -111,7 +110,7 @@ pub struct EventField<'a> {
 }
 
 impl EventField<'_> {
-    /// Calls `show` with the same event that [`event`] returns, but without copying its values.
+    /// Calls `show` with the watch event for `change`. The event borrows its values from the store instead of copying them.
     pub fn with<T>(
         view: &View,
         change: Change<'_>,
@@ -169,7 +168,7 @@ impl EventField<'_> {
     }
 }
 
-/// The version of the key in the revision before a change, if that is wanted and not compacted.
+/// The `prev_kv` of a change's event. `None` if it is not requested, the key did not exist, or the revision before is compacted.
 fn previous<'a>(view: &'a View, change: Change<'_>, prev_kv: bool) -> Option<Live<'a>> {
     let revision = Revision(change.id.main.0 - 1);
     let is_readable = prev_kv && revision >= view.compacted() && change.stored.previous.is_some();

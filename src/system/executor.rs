@@ -14,7 +14,8 @@ use super::stop::{POLL_INTERVAL, Stop};
 /// Interval of a timer on every executor. glommio's executor can fall asleep with runnable tasks if its thread lost the
 /// CPU for one preemption interval. This timer wakes it.
 const WAKE_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a start waits for a new executor's first task. An executor that fell asleep before that task never runs it.
+/// How long to wait for a new executor to run its first task, before starting another: glommio can go to sleep without running
+/// it.
 const EXECUTOR_START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The number in the name of the next executor's thread.
@@ -22,10 +23,10 @@ static NUMBER: AtomicUsize = AtomicUsize::new(1);
 
 /// Starts an executor on a new thread, and returns once `body` has begun there.
 ///
-/// glommio's executor falls asleep with a runnable task if its thread has to wait for a CPU, just before that task, for as
-/// long as its preemption timer runs (100 ms): `run_task_queues` then runs nothing because it should yield, and
-/// glommio takes that for an empty queue. Any timer or message wakes the executor, but there is none at the start. So an
-/// executor that does not begin within [`EXECUTOR_START_TIMEOUT`] is left asleep, and another one is started.
+/// glommio can go to sleep with a runnable task. If its thread waits for a CPU for a whole preemption interval (100 ms), its
+/// `run_task_queues` yields before running any task, and glommio concludes that no task is runnable. Any timer or message would
+/// wake the executor, but a new one has neither. So an executor that does not begin within [`EXECUTOR_START_TIMEOUT`] is left
+/// asleep, and another one is started.
 ///
 /// # Errors
 /// The system refuses the thread or its executor, or a signal arrived.
@@ -42,9 +43,9 @@ where
 {
     let failed =
         |error: io::Error| SystemError::Executor { what: format!("start {name}: {error}") };
-    // Only the first executor that starts takes the closure `body`: one whose start has timed out may still wake up later.
+    // If an executor does not start in time, another is spawned, and both may run in the end. Only the first gets `body`.
     let body = Arc::new(Mutex::new(Some(body)));
-    // Each thread sends the number of its attempt once its executor runs, or an error. Sends fail after this function returns.
+    // Each attempt to start the executor is a thread, which reports its number or its error here. Late reports are dropped.
     let (reports, reported) = mpsc::channel();
     let mut threads = Vec::new();
     loop {
@@ -85,7 +86,7 @@ pub fn join(thread: JoinHandle<()>) -> Result<(), SystemError> {
     thread.join().map_err(|_| SystemError::Executor { what: "an executor has panicked".to_owned() })
 }
 
-/// Wakes an executor that fell asleep with a runnable task.
+/// Wakes the executor by a periodic timer, since glommio can go to sleep with a runnable task. Calls `on_wake` each time.
 async fn wake_regularly(on_wake: impl Fn()) {
     loop {
         on_wake();

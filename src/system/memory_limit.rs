@@ -37,7 +37,8 @@ fn smallest(groups: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u64>
         } else {
             continue;
         };
-        // Try all ancestors up to the root: the path may be the host's, while a container sees its own cgroup as the root.
+        // Try the cgroup and all its ancestors. In a container, `path` may exist only on the host: the container's own cgroup is
+        // mounted as the root.
         let above = Path::new(path.trim_start_matches('/')).ancestors();
         for group in above {
             files.extend(names.iter().map(|name| Path::new(root).join(group).join(name)));

@@ -21,11 +21,11 @@ use urd_runtime::{Pool, Usage};
 
 /// Shortest interval between two readings of the kernel's counters of page faults and disk reads.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
-/// Number of major page faults within [`WINDOW`] that signals memory pressure. One may cost 10 ms with much read-ahead. Fewer
-/// faults are normal, for example for a page of the binary that is used for the first time.
+/// Number of major page faults within [`WINDOW`] that signals memory pressure. It is low, because with much read-ahead a fault
+/// may take 10 ms. Fewer faults are normal, for example at the first use of a page of the binary.
 const FAULTS_TO_BEGIN: u64 = 4;
-/// Under memory pressure, store pages are prefetched if writes need more than one disk read per this many revisions. That is the
-/// break-even point: prefetching for this many writes takes 1 ms, about as long as one read of a slow disk.
+/// Under memory pressure, prefetching is on while applying writes takes more than one disk read per this many revisions. With
+/// fewer reads it does not pay: its extra key look-ups for this many writes take 1 ms, about as long as one read of a slow disk.
 const REVISIONS_PER_READ: u64 = 250;
 /// The period over which major page faults and disk reads are counted to detect memory pressure.
 const WINDOW: Duration = Duration::from_secs(1);
@@ -168,7 +168,7 @@ impl Prefetcher {
         self.pressure.get().is_on()
     }
 
-    /// Whether memory is so short that the pages of writes should be prefetched.
+    /// Whether applying writes reads the disk so often, under memory pressure, that their keys' pages should be prefetched.
     pub fn is_worth_prefetching(&self) -> bool {
         self.pressure.get().is_worth_prefetching()
     }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// When each shard last ran, and since when a log write is pending, so that the watchdog can detect a hang.
+/// When each shard last ran, and since when a log write is pending. systemd's watchdog is pinged only while neither hangs.
 pub struct Progress {
     start: Instant,
     /// When each shard last ran, in milliseconds since `start`.
@@ -13,7 +13,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Counts all shards as running now.
+    /// Starts as if each shard had just run, with no log write pending.
     pub fn new(shards: usize) -> Self {
         let shards = (0..shards).map(|_| AtomicU64::new(0)).collect();
         Self { start: Instant::now(), shards, write: AtomicU64::new(u64::MAX) }

@@ -100,7 +100,7 @@ fn check_threads(shards: usize) -> Result<(), Missing> {
     let mut refused = None;
     while threads.len() < needed && refused.is_none() {
         let held = Arc::clone(&held);
-        // Each test thread blocks until the channel is closed, so that all of them exist at the same time.
+        // To probe the thread limit, all threads must exist at once, so each blocks until `hold` is dropped.
         let wait = move || drop(held.lock().map(|held| held.recv()));
         match thread::Builder::new().spawn(wait) {
             Ok(thread) => threads.push(thread),
@@ -110,7 +110,7 @@ fn check_threads(shards: usize) -> Result<(), Missing> {
     drop(hold);
     let started = threads.len();
     for thread in threads {
-        // Joining cannot fail: the test threads only wait, and never panic.
+        // Joining cannot fail: the threads that probe the thread limit only wait, and never panic.
         thread.join().ok();
     }
     refused.map_or(Ok(()), |source| Err(Missing::Threads { started, needed, shards, source }))

@@ -83,7 +83,8 @@ impl ServiceManager {
         }
     }
 
-    /// Sends `WATCHDOG=1` if systemd's watchdog is on. After a restart for a repair, the watchdog runs even during startup.
+    /// Sends `WATCHDOG=1` if systemd's watchdog is on. A member that restarts itself for a repair must call this during its
+    /// startup too, because systemd keeps the watchdog running.
     pub fn ping_watchdog(&self) {
         if self.watchdog.is_some() {
             self.send("WATCHDOG=1");

@@ -19,8 +19,8 @@ use super::error::SystemError;
 /// Interval at which waiting threads and tasks check whether the process must stop, as after SIGTERM.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Signals within this time after the first one count as the same request. `timeout` sends its signal twice: to its child, and
-/// to the process group.
+/// Stop signals within this time after the first one do not force an exit. The command `timeout`, for example, sends its signal
+/// twice: to its child, and to the process group.
 const REPEAT_TIME: Duration = Duration::from_secs(1);
 
 /// Two shared flags: whether the member must stop for any reason, and whether SIGTERM or SIGINT has arrived.
@@ -43,7 +43,7 @@ impl Stop {
             std::thread::sleep(REPEAT_TIME);
             is_overdue.store(true, Ordering::SeqCst);
         };
-        // Ignore a failed spawn: the start checks the process's resource limits next, and its error names the exhausted one.
+        // Ignore a failure to spawn this thread: the startup checks resource limits next, and reports which one is exhausted.
         urd_base::thread::spawn("urd-signals", arm).ok();
         Ok(stop)
     }

@@ -29,7 +29,7 @@ const BATCH_MAX: usize = 512;
 const GATHERED_MAX: usize = 128;
 /// Largest response of the collector: gRPC's default.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// How long a batch gathers spans.
+/// Longest time for which the exporter waits for more spans before it sends the queued ones to the collector.
 const GATHER: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -35,7 +35,7 @@ pub const MILLION: u32 = 1_000_000;
 /// Decides which calls are traced. All shards share it.
 #[derive(Debug)]
 pub struct Tracer {
-    /// A trace is recorded if the last 64 bits of its id, shifted right by one, are below this.
+    /// The sampling rate as a fraction of 2^63. A trace is recorded if 63 bits of its random id are below this number.
     ids_below: u64,
     exporter: Exporter,
 }
@@ -63,7 +63,8 @@ impl Tracer {
         call
     }
 
-    /// The context of a call's span, if sampled. As in etcd, the client decides for its own traces, and the rate for new ones.
+    /// The context of a call's span, or `None` if it is not sampled. As in etcd, a call with a `traceparent` follows that
+    /// header's "sampled" flag. Other calls are sampled at the configured rate.
     fn place(&self, call: &Call) -> Option<SpanContext> {
         if let Some(parent) = call.parent {
             let place = SpanContext { trace: parent.trace, parent: Some(parent.span) };

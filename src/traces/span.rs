@@ -13,7 +13,7 @@ use crate::rpc::observed::{End, Observer};
 use crate::rpc::slow::Stages;
 use crate::rpc::{Call, Code, Event, Method, Status};
 
-/// Most requests of a stream whose spans wait for a response. A further request ends the oldest span.
+/// Most unanswered requests of one gRPC stream that have an open span. One more request ends the oldest span early.
 const WAITING_MAX: usize = 16;
 
 /// The span of one sampled call, from its beginning to its end.
@@ -91,7 +91,7 @@ impl Span {
         }
     }
 
-    /// Ends and exports the span of the traced stream's oldest waiting request, if there is one.
+    /// Ends and exports the span of the oldest unanswered request of this gRPC stream, if there is one.
     fn end_request(&mut self) {
         if let Some((operation, start)) = self.waiting.pop_front() {
             self.exporter.export(vec![self.child(self.id, operation, (start, Instant::now()))]);

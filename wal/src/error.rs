@@ -58,8 +58,8 @@ pub enum OpenError {
 /// Why an append was not accepted. Nothing has been encoded, written or remembered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
-    /// The disk is full, and the remaining space is kept for appends that must not be refused. Goes
-    /// away when a later [`Prepare`](crate::Prepare) succeeds.
+    /// The disk is full, and the log's remaining space is reserved for hard states and a new leader's empty entry. Appends work
+    /// again once a [`Prepare`](crate::Prepare) has created the next segment.
     #[error("the log has no space: the disk is full")]
     Full,
     /// The next segment is still being prepared: try again after
@@ -98,7 +98,7 @@ impl WriteError {
         }
     }
 
-    /// The underlying I/O error, for a failed `Log::open`: no append was accepted yet, so the caller can simply give up.
+    /// Converts the failed write to a plain I/O error. For `Log::open`, where no append is at stake, so the process need not end.
     pub(crate) fn into_source(self) -> io::Error {
         match self {
             WriteError::Io { source, .. } => source,

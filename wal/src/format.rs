@@ -27,7 +27,7 @@
 
 use std::fmt;
 
-/// Size limit of raft's encoded hard state. Every segment has a copy, and reserves space for more in case the disk is full.
+/// Size limit of raft's encoded hard state. Every segment stores it, and reserves space to update it even on a full disk.
 pub const HARD_STATE_BYTES_MAX: usize = 1024;
 /// The first bytes of every segment.
 pub(crate) const MAGIC: [u8; 8] = *b"urd-wal\n";
@@ -94,10 +94,9 @@ const _: () = {
     assert!(FRAME_HEADER_BYTES + WRITE_HEAD_BYTES <= BLOCK_BYTES_MIN as usize);
 };
 
-/// Identifies a segment. Ids grow, and an id is not used again while any file that carried it
-/// exists, under whatever name. So the id tells a segment's frames from leftovers of the file's
-/// earlier use. Every opening begins a new segment, so the id also tells this opening's writes from
-/// those of an earlier one.
+/// Identifies a log segment. Ids grow, and none is reused while a file that had it exists, even renamed. Each frame stores the
+/// id, which distinguishes it from stale frames in a recycled file. Opening the log always begins a new segment, so writes before
+/// and after a restart have different ids too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentId(pub u64);
 
@@ -125,7 +124,7 @@ pub(crate) enum Kind {
     /// Begins every write: how long the write is, and how far the log was durable when it
     /// was encoded.
     Write = 1,
-    /// The second frame in the first write of a segment: where the segment before it ended.
+    /// Records where the previous log segment ended. It is the second frame of a segment's first write.
     Start = 2,
     /// raft's hard state, as opaque bytes. Only the latest one counts.
     HardState = 3,
@@ -228,7 +227,7 @@ impl SegmentHeader {
             return fault(segment_header::MAGIC, format!("\"{}\"", magic.escape_ascii()), expected);
         }
         let version = word(segment_header::VERSION);
-        // Tell a newer format from a damaged version field: with damage, the checksum matches once `VERSION` is put back.
+        // A higher version may be mere damage. It is if the header's checksum matches with this release's `VERSION` substituted.
         let mut repaired = *record;
         put(&mut repaired, segment_header::VERSION, &VERSION.to_le_bytes());
         let (covered, _) = repaired.split_at(segment_header::CRC);
@@ -354,7 +353,7 @@ pub(crate) fn names_segment(bytes: &[u8], segment: SegmentId) -> bool {
     u64_at(bytes, frame_header::SEGMENT) == Some(segment.0)
 }
 
-/// Whether `bytes` begin with the segment id and the kind of a write head: a cheap test before the checksum is computed.
+/// Whether `bytes` look like the first frame of a write in `segment`, by segment id and frame kind. Skips the costly checksum.
 pub(crate) fn may_be_write_head(bytes: &[u8], segment: SegmentId) -> bool {
     names_segment(bytes, segment) && bytes.get(frame_header::KIND) == Some(&(Kind::Write as u8))
 }
@@ -394,8 +393,8 @@ impl WriteHead {
     }
 }
 
-/// The frame that links a segment to the previous one. The frame's index is the last entry before the segment. The write's first
-/// frame has the previous segment's last checksum in `previous`.
+/// The frame that links a log segment to the previous one. Its header has the index of the last raft entry before this segment.
+/// The chain of checksums continues too: a segment's first frame stores the checksum of the previous segment's last frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Start {
     /// Where the log before this segment ended; segment 0 when there was none.

@@ -44,9 +44,9 @@ impl Index {
         self.entries.get(usize::try_from(nth).ok()?).copied()
     }
 
-    /// Adds an entry. An entry with an existing index replaces that entry and all after it. One before
-    /// the first entry replaces everything: the segment that held its predecessors has been trimmed,
-    /// and nothing needs them. Returns false, and changes nothing, if there would be a gap.
+    /// Records where the log entry `index` is, and forgets all entries from `index` on that were known before. `index` may lie
+    /// before the first known entry, since older ones were trimmed and are not needed. Returns false, and changes nothing, if
+    /// `index` is 0 or would leave a gap after the last entry.
     pub(crate) fn put(&mut self, index: u64, location: Location) -> bool {
         if index == 0 || index > self.last() + 1 {
             return false;

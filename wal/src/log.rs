@@ -31,8 +31,8 @@ use crate::scan::SegmentScan;
 use crate::segment::{self, Origin, Prepare, Prepared, Ready, Retired};
 use crate::writer::{Batch, Completed, Entry, Seat, Window, WriteNumber};
 
-/// Payload size up to which an entry may use the space reserved for hard states, so that a new leader can append its empty entry.
-/// The caller checks other entries with [`Log::has_space`], which leaves that space out.
+/// Entries with a payload up to this size may use the log space that is reserved for hard states. So a new leader can append its
+/// empty entry on a full disk. For larger entries, the caller must check [`Log::has_space`] first.
 const KEPT_ENTRY_BYTES: usize = 16;
 /// Number of empty log segments that are prepared in advance, besides the one being written.
 const READY_MAX: usize = 1;
@@ -95,7 +95,7 @@ struct Files<F> {
     close: Vec<Rc<F>>,
     /// Whether a [`Prepare`] is running.
     preparing: bool,
-    /// Whether the last `Prepare` failed. Any error counts as a full disk.
+    /// Whether the last job that creates and recycles segments has failed. Any error of it counts as a full disk.
     full: bool,
 }
 
@@ -117,8 +117,8 @@ impl<F> Default for Files<F> {
 pub enum Waiting {
     /// Only the task that runs the write waits. Its thread continues with other tasks.
     Task,
-    /// The log write blocks the whole thread, and completes at its future's first poll. This avoids a round trip through the
-    /// executor and, on many devices, a kernel worker thread: most of a small write's software overhead.
+    /// The log write blocks the whole thread, and completes at its future's first poll. This saves most of a small write's
+    /// software overhead: the round trip through the executor and, on many devices, through a kernel worker thread.
     Thread,
 }
 
@@ -148,7 +148,7 @@ pub struct Log<D: Disk> {
     chain: u32,
     /// Whether the last write is nothing but a sync marker: damage to it loses nothing.
     ends_empty: bool,
-    /// The last entry's index according to the log's writes. Differs from `last_index` while a [`Log::restart`] is unwritten.
+    /// The last entry's index as of the newest write. It ignores a [`Log::restart`] (dropping all entries) until that is written.
     last_written: u64,
     /// Whether the next write has to record that [`Log::restart`] has dropped all entries.
     restart_pending: bool,
@@ -215,8 +215,8 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Makes the first write after the log is opened, in a new segment. It records where the log ended, is the sync marker for
-    /// everything before, and carries the hard state. It is durable before any other write is encoded.
+    /// Makes the first write after the log is opened, in a new segment, and waits until it is durable. The write records where
+    /// the recovered log ended, carries the hard state, and serves as the sync marker for all earlier writes.
     async fn begin(&mut self) -> Result<(), OpenError> {
         let first = self.make_first().await?;
         self.files.ready.push_back(first);
@@ -228,7 +228,7 @@ impl<D: Disk> Log<D> {
             FileError { action: "write the opening", file, source }
         })?;
         self.window.complete(completed.number);
-        // Restart the numbering of writes: the write that `open` has just made durable becomes number 0.
+        // Reset the numbering of writes, so that the log's own initial write counts as number 0.
         self.window = Window::new(self.window.durable_end());
         self.tail_mut().first_write = WriteNumber(0);
         Ok(())
@@ -273,8 +273,8 @@ impl<D: Disk> Log<D> {
         self.hard_state.as_deref()
     }
 
-    /// The position before which all writes are durable. It never decreases, whatever is replaced,
-    /// trimmed or restarted, and every later opening reaches it.
+    /// The segment and offset before which all writes are durable. It never decreases, even if entries are replaced or dropped. A
+    /// reopened log extends at least this far.
     pub fn durable_end(&self) -> Position {
         self.window.durable_end()
     }
@@ -306,12 +306,12 @@ impl<D: Disk> Log<D> {
         self.space.is_awaited.set(true);
     }
 
-    /// The last error of the writes that wait for space, if there are any. Meanwhile [`Log::has_space`] is false.
+    /// The last I/O error, if writes are waiting because the disk is full. Meanwhile [`Log::has_space`] is false.
     pub fn waits_for_space(&self) -> Option<String> {
         self.space.error()
     }
 
-    /// Lets the writes that wait for space try again.
+    /// Retries the log writes that are waiting because the disk was full.
     pub fn repeat_writes(&mut self) {
         self.space.wake_writes();
     }
@@ -393,23 +393,22 @@ impl<D: Disk> Log<D> {
         Some(self.encode(Waiting::Task, None, &[]))
     }
 
-    /// Records that a write is durable. Returns the highest write that is durable with all before it:
-    /// everything up to that one may be acknowledged.
+    /// Records that a write is durable. Returns the number up to which all writes are durable, and so may be acknowledged.
     pub fn completed(&mut self, completed: Completed) -> WriteNumber {
         let durable = self.window.complete(completed.number);
         let segment = self.window.durable_end().segment;
-        // Close the files of the segments before the durable end, which have no write in flight. The search goes backwards, and
-        // ends at the first segment without a file: earlier ones have none either.
+        // Queue the files of older segments for closing once all their writes are durable. Go from newest to oldest, and stop at
+        // the first segment without an open file: still older ones have none either.
         let in_use = |older: &&mut Segment<D::File>| older.header.id >= segment;
         let older = self.segments.iter_mut().rev().skip_while(in_use);
         self.files.close.extend(older.map_while(|older| older.file.take()));
         durable
     }
 
-    /// Drops the entries before `index`. The next [`prepare`](Log::prepare) recycles segments that hold
-    /// nothing else. Entries that share a segment with later ones come back at the next opening.
+    /// Drops the entries before `index`. The next [`prepare`](Log::prepare) recycles segments that hold only dropped entries.
+    /// Dropped entries in other segments reappear when the log is reopened.
     ///
-    /// If `index` is more than one after the last entry, the log is [restarted](Log::restart) there.
+    /// If `index` is above `last_index() + 1`, the log [restarts](Log::restart) empty, and its next entry is `index`.
     pub fn trim_prefix(&mut self, index: u64) {
         if index > self.index.last() + 1 {
             self.restart(index - 1);
@@ -417,8 +416,8 @@ impl<D: Disk> Log<D> {
             self.index.trim(index);
         }
         assert!(self.index.first() >= index, "invariant: no entry before {index} is left");
-        // Keep all segments until a `restart` is durable: after a crash, the old log without its first segments would look like
-        // the restarted one.
+        // After `restart` has dropped all entries, recycle no segment until that is durable. Otherwise a crash would leave the
+        // end of the old log, which recovery could mistake for the new log.
         let restarting = self.restart_pending || self.window.durable() < self.restarted_by;
         while let Some(next) = self.segments.get(1) {
             let first = &self.segments[0];
@@ -436,17 +435,16 @@ impl<D: Disk> Log<D> {
 
     /// Drops all entries and continues at `index + 1`, after a snapshot up to `index` was installed.
     ///
-    /// This becomes durable with the next append, of entries or of a hard state. Until then a crash
-    /// brings the old entries back. So the snapshot must be durable before, and the caller must be able
-    /// to tell at an opening whether the entries after `index` follow it: see `FORMAT.md`, scenario 12.
+    /// Until the next append (of entries or a hard state) is durable, a crash brings the old entries back. So make the snapshot
+    /// durable first. After reopening the log, check that any entries after `index` continue the snapshot, and are not old ones
+    /// (`FORMAT.md`, scenario 12).
     pub fn restart(&mut self, index: u64) {
         self.index.restart(index);
         self.restart_pending = true;
     }
 
-    /// Background work, if there is any: recycling trimmed segments, making the next one. Run it, and
-    /// hand the result to [`prepared`](Log::prepared). Call this after every append, trim and
-    /// `prepared`; it is cheap.
+    /// Returns a background job that recycles trimmed segments and creates the next one, if needed. Run the job, and pass its
+    /// result to [`prepared`](Log::prepared). This call is cheap: make it after every append, trim and `prepared`.
     pub fn prepare(&mut self) -> Option<Prepare<D>> {
         let wanted = self.files.ready.len() < READY_MAX;
         let work = wanted || !self.files.retired.is_empty() || !self.files.close.is_empty();
@@ -469,16 +467,15 @@ impl<D: Disk> Log<D> {
         })
     }
 
-    /// Takes the result of a [`Prepare`]. After an error the log works on as long as the current
-    /// segment has space, and [`prepare`](Log::prepare) returns the work again: wait a while first, or
-    /// until something was trimmed.
+    /// Takes the result of a [`Prepare`], the job that creates and recycles segments. After an error, appends continue while the
+    /// current segment has space. Retry with [`prepare`](Log::prepare) after a pause, or after entries were trimmed.
     pub fn prepared(&mut self, prepared: Prepared<D>) -> Result<(), FileError> {
         let Prepared { ready, spares, retire, error } = prepared;
         debug_assert!(self.files.preparing, "invariant: this log has begun the work");
         self.files.preparing = false;
         self.files.ready.extend(ready);
         self.files.spares.extend(spares);
-        // Put the segments that could not be recycled first, to keep the order: those that were trimmed meanwhile are newer.
+        // Requeue the segments that could not be recycled at the front, since the oldest segment must be recycled first.
         self.files.retired.splice(0..0, retire);
         self.files.full = error.is_some();
         self.check_invariants();
@@ -555,7 +552,7 @@ impl<D: Disk> Log<D> {
         assert!(consecutive, "invariant: the entries of an append are consecutive");
     }
 
-    /// The index of a [`Log::restart`] that no write has recorded yet.
+    /// The snapshot index at which [`Log::restart`] has dropped all entries, if no write has recorded that yet.
     fn pending_restart(&self) -> Option<u64> {
         self.restart_pending.then(|| self.index.last())
     }

@@ -5,7 +5,7 @@ use crate::format::{self, SegmentHeader, SegmentId};
 
 const SEGMENT_BYTES_MIN: u32 = 16 << 10;
 const SEGMENT_BYTES_MAX: u32 = 1 << 30;
-/// Every segment has at least this many blocks, so that half of it holds an entry.
+/// Fewest disk blocks in a log segment, so that an entry of half the segment's size fits despite headers and reserved space.
 const SEGMENT_BLOCKS_MIN: u32 = 16;
 /// Size of the segment that is created when the log is opened, unless the configured size is smaller.
 pub(crate) const OPENING_BYTES: u32 = 4 << 20;
@@ -14,9 +14,8 @@ pub(crate) const OPENING_BYTES: u32 = 4 << 20;
 pub struct Options {
     /// Size of new segments. Existing ones keep their size.
     pub segment_bytes: u32,
-    /// A random number that clients cannot know, new at each opening; a simulator draws it from its
-    /// seed. Checksums start from it, so that a value with chosen bytes cannot pass for a frame of the
-    /// log.
+    /// A secret random seed for the log's checksums, so that a client cannot craft a value that recovery takes for a log record.
+    /// It must be new each time the log is opened. A simulator derives it from its own seed.
     pub salt: u64,
 }
 

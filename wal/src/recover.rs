@@ -32,9 +32,9 @@ use crate::segment::{self, Keep, Name};
 /// The result of reading all files in the log's directory.
 #[derive(Default)]
 pub(crate) struct Scan {
-    /// The segments that follow each other, oldest first.
+    /// The segments that form the valid log, oldest first. Each continues the one before it.
     pub(crate) chain: Vec<SegmentScan>,
-    /// Segments that have writes but come after a break in the log, by id. `next` says why the first one does not continue it.
+    /// Segments with writes that come after a gap or damage in the log, sorted by id.
     pub(crate) later: Vec<SegmentScan>,
     pub(crate) next: Next,
     pub(crate) index: Index,
@@ -42,7 +42,7 @@ pub(crate) struct Scan {
     /// Spare, incomplete and empty segment files, which recovery removes.
     unused: Vec<String>,
     unknown: Vec<String>,
-    /// The highest segment id that any file may contain.
+    /// The highest id in the names of segment files, spare ones included. New segments get higher ids.
     id_max: SegmentId,
 }
 
@@ -56,8 +56,8 @@ impl Scan {
         self.chain.last().map_or(RunEnd::Blank, |tail| tail.place)
     }
 
-    /// Classifies the next scanned segment: it continues the log, comes after a break, or is unused. Later segments do not change
-    /// the result. If `segment` records an earlier end of the previous segment, that end may replace the scanned one.
+    /// Classifies the next scanned segment for good: it continues the log, comes after a gap or damage, or is unused. A segment
+    /// names the write that it continues from; any later writes in the previous segment are dropped from the scan.
     fn add(&mut self, mut segment: SegmentScan) {
         let next = self.next(&segment);
         let case = Case { place: self.place(), next, later: Later::Nothing };
@@ -75,8 +75,8 @@ impl Scan {
         }
     }
 
-    /// Whether `segment` continues the log read so far. The first segment may link to anything: its predecessors were trimmed. A
-    /// segment without any write was prepared and never used, so it counts as absent; ids need not be consecutive.
+    /// Whether `segment` continues the log read so far. The oldest segment is not compared with a predecessor, which was trimmed.
+    /// A segment without any write was never used, and counts as absent. Segment ids need not be consecutive.
     fn next(&mut self, segment: &SegmentScan) -> Next {
         let Some(link) = segment.link else {
             return if segment.marker_after.is_some() { Next::Headless } else { Next::Absent };
@@ -85,7 +85,8 @@ impl Scan {
         if follows { Next::Follows } else { Next::Astray }
     }
 
-    /// Replays the last accepted segment into the index and the hard state. Call it once the segment's end is final.
+    /// Records the entry locations and the hard state of the last segment in `chain`. Call it once that segment's end is certain:
+    /// scanning the next segment can still drop its last writes.
     fn apply(&mut self) {
         let first = self.chain.len() == 1;
         let Some(segment) = self.chain.last_mut() else {
@@ -99,7 +100,7 @@ impl Scan {
                 Event::Entry { index, offset, bytes } => {
                     segment.highest = segment.highest.max(index);
                     let location = Location { segment: segment.header.id, offset, bytes };
-                    // No gap is possible: the scan has checked the indexes within each segment and between segments.
+                    // `put` fails only for a gap in the entry indexes, which recovery's scan has already ruled out.
                     assert!(self.index.put(index, location), "invariant: a run has no gap");
                 }
                 Event::Restart { base } => self.index.restart(base),
@@ -400,18 +401,17 @@ fn damage<D: ReadDisk>(disk: &D, scan: &Scan, marker: Option<SyncMarker>) -> Dam
     Damage { file: disk.path(&name.unwrap_or_default()), offset, found: found(scan), expected }
 }
 
-/// Makes durable what was found, and removes everything that is no part of the log, before anything
-/// is appended. Writes to no file, because delayed writes of an earlier process may still arrive: in
-/// a segment of the log they do no harm, and other files are removed.
+/// Syncs the recovered log and removes the segment files outside it. Call it before appending. Writes to no file, since a killed
+/// process's writes may still reach the disk. Those do no harm in the log's segments, and all other segment files are removed.
 ///
 /// 1. Syncs the segments from the furthest position that a sync marker records as durable. After a crash of the process alone,
 ///    recovery also reads writes that only reached the device's cache, and a power cut may still lose them.
-/// 2. Removes the segments after the end of the log, durably, and unused files. Only then may a segment be made, because two
-///    segments must never follow the same one. Making one syncs the directory, and so all names that recovery has seen.
+/// 2. Removes the segments after the end of the log, durably, and unused files. Only then may a new segment be created, or two
+///    segments could have the same predecessor. Creating it syncs the directory, which makes the recovered files' names durable.
 ///
 /// Returns the id of the next segment.
 pub(crate) async fn repair<D: Disk>(disk: &D, scan: &Scan) -> Result<SegmentId, OpenError> {
-    // Ids come from file names, which can be anything: reject one that could overflow.
+    // Segment ids come from file names, which can be anything: reject an id so high that later ids could overflow.
     if scan.id_max.0 > NUMBER_MAX {
         return Err(OpenError::Unusable(format!("segment {}: id out of range", scan.id_max)));
     }

@@ -83,7 +83,7 @@ struct Walk {
     /// The end of the last valid write. `crc` is the checksum of that write's last frame.
     end: Position,
     crc: u32,
-    /// The furthest position up to which the log may have been durable. If the valid writes end earlier, its end counts as lost.
+    /// The furthest position up to which the log may have been durable. If the valid writes end before it, data count as lost.
     durable: Position,
 }
 

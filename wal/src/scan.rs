@@ -24,11 +24,11 @@ use crate::format::{
 pub(crate) enum RunEnd {
     /// Zeros follow the segment's last valid write, or the segment has no space for another write.
     Blank,
-    /// Bytes that are not of this segment, but of the file's earlier use under another id.
+    /// Stale bytes in a recycled file, left from its time as an earlier segment.
     Leftover,
     /// An incomplete or damaged write: it has the segment's id, but fails verification.
     Torn,
-    /// A write of this segment with correct checksums that does not follow the one before it, or has impossible contents.
+    /// A write with correct checksums that is not chained to the segment's previous write, or has impossible contents.
     Contradiction,
 }
 
@@ -51,7 +51,7 @@ pub(crate) enum Event {
     HardState(Vec<u8>),
 }
 
-/// Where the log ended before a segment, according to that segment.
+/// The end of the previous segment, as a segment's first write records it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Link {
     pub(crate) after: Position,
@@ -61,7 +61,7 @@ pub(crate) struct Link {
     pub(crate) last: u64,
 }
 
-/// The position up to which the WAL was durable when a write was encoded, stored in that write. Ordered by that position.
+/// Each write's record of how far the WAL was durable when the write was encoded. Markers sort by that durable position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SyncMarker {
     pub(crate) durable: Position,
@@ -78,7 +78,7 @@ struct Followed {
     crc: u32,
     /// The index of the log's last entry after this write.
     last: u64,
-    /// The number of entries, restarts and hard states in the segment up to the end of the write.
+    /// The number of records, such as entries and hard states, in the segment up to and including this write.
     events: usize,
 }
 
@@ -90,10 +90,10 @@ pub(crate) struct SegmentScan {
     pub(crate) events: Vec<Event>,
     /// The valid writes from the segment's start, each chained to the one before it.
     run: Vec<Followed>,
-    /// The kind of bytes after the last valid write. `fault` says why they are not a valid write.
+    /// The kind of bytes after the segment's last valid write, such as zeros or a torn write. `fault` has the details as text.
     pub(crate) place: RunEnd,
     pub(crate) fault: String,
-    /// The highest sync marker (the position up to which the WAL was durable) in the writes before the segment's first flaw.
+    /// The highest sync marker (the position up to which the WAL was durable) before the segment's first invalid write.
     pub(crate) marker_in_run: Option<SyncMarker>,
     pub(crate) marker_after: Option<SyncMarker>,
     /// The highest index of any entry in the segment, replaced later or not. Set when recovery replays the segment.
@@ -128,9 +128,9 @@ impl SegmentScan {
         self.run.last().map_or(0, |write| write.last)
     }
 
-    /// Ends the segment at the write that the next segment's `link` names. Returns false if there is no such write. Valid writes
-    /// after it are dropped: a killed process's write can reach the disk after the next process has cut the log there. `link` was
-    /// durable before anything was acknowledged after the cut, so it decides.
+    /// Cuts the scanned segment at `link`, its end as the next segment records it. Returns false if no write ends there. Valid
+    /// writes after `link` were never acknowledged: they are from a killed process, and reached the disk only after the next
+    /// process had recovered the log.
     pub(crate) fn end_at(&mut self, link: Link) -> bool {
         let linked = |write: &Followed| {
             let end = Position { segment: self.id(), offset: write.end };
@@ -262,7 +262,7 @@ fn first_frame<'a>(rest: &'a [u8], header: &SegmentHeader) -> Verdict<Frame<'a>>
         if format::names_segment(rest, header.id) {
             return torn(fault);
         }
-        // Bytes without the segment's id are old data of a recycled file: a frame with another salt, or the middle of a payload.
+        // Bytes without this segment's id are no torn write: they are left from an earlier use of the recycled file.
         (RunEnd::Leftover, "bytes that are not of this segment".to_owned())
     })
 }

@@ -37,8 +37,7 @@ const SEGMENT_SUFFIX: &str = ".segment";
 const SPARE_SUFFIX: &str = ".spare";
 const FILL_SUFFIX: &str = ".fill";
 
-/// Zeros written at a time. Small enough that a log write queued after one waits less than a
-/// millisecond.
+/// Size of each write that fills a new segment with zeros. It is small, to delay a concurrent log write by under a millisecond.
 const FILL_CHUNK_BYTES: u32 = 256 << 10;
 
 /// Bounds of the number of segment files kept for reuse. Within the bounds, the log keeps as many as the last trim freed: it will
@@ -82,7 +81,7 @@ pub(crate) fn spare_name(id: SegmentId) -> String {
     format!("{id}{SPARE_SUFFIX}")
 }
 
-/// A segment with a durable header and without frames.
+/// An empty log segment that is ready for appends: its header is durable.
 pub(crate) struct Ready<F> {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Rc<F>,
@@ -174,9 +173,8 @@ async fn write_all<D: Disk>(
     Err(failed(disk, "write", name)(source))
 }
 
-/// Takes a segment out of the log, durably: keeps it as a spare or removes it, according to `keep`.
-/// Returns whether there is a spare now. A missing file is not an error: an earlier attempt may have
-/// failed half-way.
+/// Takes a segment out of the log, durably: keeps its file for reuse or removes it, according to `keep`. Returns whether the file
+/// was kept. A missing file is not an error: an earlier attempt may have failed half-way.
 pub(crate) async fn retire<D: Disk>(disk: &D, id: SegmentId, keep: Keep) -> Step<Keep> {
     let name = segment_name(id);
     let retired = match keep {
@@ -210,7 +208,7 @@ pub(crate) struct Retired {
 pub(crate) enum Origin {
     /// This process wrote the segment, and all its writes have completed.
     This,
-    /// An earlier process, whose delayed writes may still arrive. Such a file is never written to.
+    /// An earlier process wrote the segment. Its delayed writes may still reach the file, so this process never writes to it.
     Earlier,
 }
 
@@ -239,8 +237,8 @@ pub struct Prepared<D: Disk> {
 }
 
 impl<D: Disk> Prepare<D> {
-    /// Recycles trimmed segments and makes the next one. Run it on a background task queue. Awaits each chunk of zeros before the
-    /// next, so that appends are not held up.
+    /// Recycles trimmed log segments and creates the next one. Run it on a background task queue. It fills a new file with zeros
+    /// one small write at a time, so that appends to the log are not held up.
     pub async fn run(mut self) -> Prepared<D> {
         let mut ready = None;
         let error = self.steps(&mut ready).await.err();

@@ -71,8 +71,8 @@ impl Batch<'_> {
         head + start + hard_state + restart + entries.sum::<usize>()
     }
 
-    /// Lays the write out in `buffer`, which may be longer than [`bytes`](Batch::bytes), calls `place`
-    /// with each entry's location, and returns the last frame's checksum.
+    /// Encodes this log write's frames at the start of `buffer`, which may be longer than needed. Calls `place` with each entry's
+    /// location in the log. Returns the last frame's checksum.
     pub(crate) fn encode(
         &self,
         buffer: &mut [u8],

@@ -128,8 +128,8 @@ impl Fields {
         self.list_bytes > self.list_bytes_max
     }
 
-    /// Whether the header list is over twice its size limit. Decoding then stops: one byte can refer to a large table entry, so
-    /// the work for the rest of the header block would be unbounded.
+    /// Whether the header list is over twice its size limit. Decoding then stops, to bound its work: each further byte of the
+    /// header block could expand to a large entry of the dynamic table.
     fn overflowed_far(&self) -> bool {
         self.list_bytes / 2 > self.list_bytes_max
     }

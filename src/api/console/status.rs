@@ -31,7 +31,8 @@ pub(super) async fn serve<N: Log + Upkeep>(
 ) -> Response<Bytes> {
     let rank = rank_of(node, request).await;
     let samples = number(request, "samples").map(|after| node.samples(after)).unwrap_or_default();
-    // Without a leader, skip the check that needs a linearizable read: the page shows a missing leader separately.
+    // Without a leader, do not check whether this member can catch up with a migration's source: that needs a linearizable read.
+    // The console reports a missing leader separately.
     let refusal = match node.is_leaderless() {
         true => migration::why_incomplete(&**node),
         false => migration::find_obstacle(node).await,
@@ -72,7 +73,8 @@ fn majority<N: Upkeep>(node: &N) -> Value {
     })
 }
 
-/// A load sample as JSON: time, calls, writes, put latencies in microseconds. Without a login, `calls` are only this member's.
+/// One measurement of the cluster's load as a JSON array: time, rates of calls and writes, and put latencies in microseconds. An
+/// anonymous caller gets only this member's rate of calls.
 fn sample(sample: &Sample, rank: Rank) -> Value {
     let calls = if rank >= Rank::User { sample.calls } else { sample.own_calls };
     let rounded = |value: f32| (f64::from(value) * 10.0).round() / 10.0;
@@ -96,7 +98,7 @@ fn members<N: Upkeep>(node: &N) -> Value {
             "leader": published.leader == Some(id),
             "report": reported.and_then(|reported| reported.report.as_ref().ok()).map(report),
             "error": reported.and_then(|reported| reported.report.as_ref().err()),
-            // The round trip is `null` for the member that serves this request.
+            // The network round-trip time from this member to the listed one; `null` for this member itself.
             "round_trip_seconds": peer.map(|peer| peer.round_trips.last.as_secs_f64()),
             "connected": peer.map(|peer| peer.is_active),
         })
@@ -146,7 +148,7 @@ fn alarms<N: State>(node: &N) -> Value {
     alarms.iter().map(entry).collect()
 }
 
-/// The busiest prefixes and clients as JSON. Prefixes are in base64, since they may have any bytes.
+/// The key prefixes and clients with the highest request rates, as JSON. Prefixes are in base64, since they may have any bytes.
 fn busiest<N: State>(node: &N) -> Value {
     let (prefixes, clients) = node.state().sampler.as_ref().map(Sampler::rates).unwrap_or_default();
     let prefix =

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::Request;
 
-/// Time without a raft request of etcd after which no peer counts as running etcd. etcd reconnects several times a second.
+/// How long this member reports that a peer still runs etcd, after etcd's last raft request. etcd retries several times a second.
 const SILENCE: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 

@@ -22,7 +22,7 @@ pub fn redirect(request: &Request<Bytes>) -> Option<Response<Bytes>> {
     (clean != path).then(|| redirect_to(request, &clean, StatusCode::TEMPORARY_REDIRECT))
 }
 
-/// Redirects a request to the clean form of its path, as Go's server does. The status depends on Go's version.
+/// Redirects a request to the path `clean`, as Go's server does. The caller chooses `status`: Go's versions use 301 or 307.
 pub fn redirect_to(request: &Request<Bytes>, clean: &str, status: StatusCode) -> Response<Bytes> {
     let mut location = escape(clean);
     if let Some(query) = request.uri().query() {

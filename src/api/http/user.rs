@@ -44,7 +44,7 @@ pub(in crate::api) async fn identify<N: Log>(
         auth.user(&caller.user).filter(|_| caller.revision == auth.revision()).map(proven)
     };
     let found = find();
-    // A new auth token may not have reached this shard yet, so check again after a linearizable read, which waits for it.
+    // An unknown auth token may be too new for this shard. Retry after a linearizable read, by which time it has arrived.
     let may_be_new = found.is_none() && credentials.token.is_some();
     Ok(if may_be_new && linearizable(node).await.is_ok() { find() } else { found })
 }
@@ -72,7 +72,7 @@ pub(in crate::api) async fn rank_of<N: Log>(node: &Rc<N>, request: &Request<Byte
         return Rank::Nobody;
     }
     let known = known_rank(&**node, request);
-    // An unknown token may be new, so check again after a linearizable read. Without a leader, that read would only time out.
+    // An unknown auth token may be too new for this shard, so catch up by a linearizable read and retry. That needs a leader.
     let may_be_new = known == Rank::Nobody && !node.is_leaderless();
     if may_be_new && linearizable(node).await.is_ok() {
         known_rank(&**node, request)

@@ -50,7 +50,7 @@ impl Admission {
         !is_guarded(limits, view) || self.is_root(view)
     }
 
-    /// Whether the request has proven a user of v3 with the role `root`.
+    /// Whether the v2 request was authenticated as a v3 user who, in `view`, has the role `root` and an unchanged password.
     pub(super) fn is_root(&self, view: &View) -> bool {
         self.user.as_ref().is_some_and(|(name, hash)| {
             let user = view.auth().user(name);
@@ -63,7 +63,7 @@ fn has_only_v3_users(view: &View) -> bool {
     view.auth().is_enabled() && !view.v2_auth_enabled()
 }
 
-/// Whether requests need a user of v3 with the role `root`.
+/// Whether v2 requests must authenticate as a v3 user with the role `root`.
 pub(super) fn is_guarded(limits: &Limits, view: &View) -> bool {
     !limits.is_v2_open && has_only_v3_users(view)
 }

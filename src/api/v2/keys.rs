@@ -26,7 +26,7 @@ use crate::rpc::reply::response_to;
 use crate::rpc::responses::{self, JSON};
 use crate::rpc::status::REQUEST_TOO_LARGE;
 
-/// A v2 listing with more bytes is written as JSON on another thread.
+/// Size above which the JSON of a v2 directory listing is encoded on another thread, so that it does not block the shard.
 const V2_JSON_ASIDE_BYTES: usize = 256 * 1024;
 /// v2 nodes that a read lists before its shard does other work.
 const V2_NODES_PER_SLICE: usize = 256;

@@ -122,8 +122,7 @@ async fn update<N: Log>(
     Ok(responses::with_status(StatusCode::NO_CONTENT))
 }
 
-/// Rejects changes while v3's authentication is enabled, as etcd does, unless the request has proven a user of v3
-/// with the role `root`.
+/// While v3's authentication is enabled, rejects membership changes as etcd does, except from a v3 user with the role `root`.
 fn check_permission<N: State>(node: &N, admission: &Admission) -> Result<(), Refusal> {
     let published = node.published();
     if admission.is_root(&published.view) {

@@ -162,7 +162,7 @@ impl<N: Tasks + Watching> Watch<N> {
 impl<N: Tasks + Watching> Pieces for Watch<N> {
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let event = self.poll_event(context);
-        // Access is checked after the event was read, against a state that is at least as new as the event.
+        // Check access after reading the event, so that a client gets no event from after the loss of its permission.
         match self.admission.holds(&self.node.state().limits, &self.node.published().view) {
             true => event,
             false => self.end(),

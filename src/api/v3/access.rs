@@ -127,7 +127,7 @@ pub(super) fn admit<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     }
     let waiting = Rc::clone(node);
     node.spawn(async move {
-        // The unknown token may be new. Check again after a linearizable read: new tokens reach this shard before that ends.
+        // An unknown auth token may be too new for this shard. Retry after a linearizable read, by which time it has arrived.
         if let Err(unavailable) = linearizable(&waiting).await {
             return call.reply.fail(unavailable.into());
         }
@@ -172,7 +172,8 @@ fn go_on<N: Node>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof, serve:
     call.reply.fail(status);
 }
 
-/// Whether a write is costly to decode or to log. Without a user it is rejected early, as the store would reject it anyway.
+/// Whether a call is a write that is costly to decode or to append to the raft log. If anonymous, it is rejected before that
+/// work, since applying it would fail anyway.
 fn is_costly(call: &Call) -> bool {
     matches!(call.method, Method::Put | Method::DeleteRange | Method::Txn)
         && (call.message.len() > limits::GUEST_WRITE_BYTES_MAX
@@ -197,7 +198,8 @@ fn caller(proof: Proof, auth: &Auth) -> Result<Option<Caller>, Rejected> {
     }
 }
 
-/// The user that credentials prove, by the tokens that this shard knows now. `Ok(None)` without a token or a certificate.
+/// The user that `credentials` authenticate; `Ok(None)` without a token or a certificate. Does not wait for a newly issued token
+/// to reach this shard.
 pub(in crate::api) fn identify<N: Tasks>(
     node: &N,
     auth: &Auth,

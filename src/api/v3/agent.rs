@@ -27,7 +27,7 @@ use crate::rpc::method::Method;
 use crate::rpc::reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond, unless_cancelled};
 use crate::rpc::status::{Code, Status};
 
-/// Maximum size of a part of a large response.
+/// Most bytes of a large response that a lock or an election takes at a time from a service that it has called.
 const PART_BYTES_MAX: usize = 256 * 1024;
 /// Most attempts to remove the key or the lease that a failed lock or election call has left.
 const REMOVALS_MAX: u32 = 10;
@@ -91,11 +91,11 @@ impl<N: Node> Agent<N> {
             let (reply, mut answers) = self.pipe(None, user);
             (self.routes.serve)(&self.node, self.new_call(method, request, reply));
             match answers.next().await {
-                // Retry after a temporary error, unless the member is stopping.
+                // Retry the removal of the leftover key or lease after a temporary error, unless the member is stopping.
                 Err(status) if is_passing(&status) && !self.node.is_draining() => {
                     self.node.sleep(REMOVAL_PAUSE).await;
                 }
-                // Stop after success or a lasting error: the key is gone, or ends with its lease.
+                // Stop after success or a permanent error. A key that could not be removed is deleted when its lease expires.
                 _ => return,
             }
         }
@@ -131,7 +131,7 @@ impl<N: Node> Agent<N> {
     }
 }
 
-/// Sets the code of an inner call's error to `Unknown`: etcd's lock and election services pass on only the text.
+/// Sets an error's gRPC code to `Unknown`, as etcd's lock and election services do with errors of the services that they call.
 fn without_code(status: Status) -> Status {
     Status { code: Code::Unknown, ..status }
 }
@@ -164,7 +164,7 @@ struct Pipe {
     begun: BytesMut,
     missing: usize,
     end: Option<Status>,
-    /// The calling side has dropped its end of the pipe, which cancels the inner call.
+    /// Whether the lock or election has dropped its reader of responses, which cancels its call to the other service.
     is_abandoned: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -186,7 +186,7 @@ impl Pipe {
     }
 }
 
-/// The calling side's end of a `Pipe`, from which it reads the responses of an inner call.
+/// The reader from which a lock or an election takes the responses to its call to the KV, Lease or Watch service.
 struct Answers(Rc<RefCell<Pipe>>);
 
 impl Answers {
@@ -216,7 +216,7 @@ impl Drop for Answers {
     }
 }
 
-/// The called service's end of a `Pipe`.
+/// The writer through which the KV, Lease or Watch service responds to a call of a lock or an election.
 struct Answering {
     pipe: Rc<RefCell<Pipe>>,
     /// The already authenticated user for a call that cleans up after a lock or an election. `None` for all other calls.
@@ -233,7 +233,8 @@ impl Drop for Answering {
 
 impl Respond for Answering {
     fn under_way(&self) -> usize {
-        // A lock or election makes one call at a time. Reporting 1 avoids a refusal for overload, which could leak its key.
+        // Report one call in flight: a lock or election makes one at a time. With a higher number, the call that deletes the
+        // lock's or candidate's key could be refused for overload.
         1
     }
 

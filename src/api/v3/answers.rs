@@ -63,7 +63,7 @@ pub fn answer<N: State>(
     reply.unary(encoded);
 }
 
-/// First and longest pause between a read's checks whether its client's connection is still congested.
+/// First and longest polling interval of a read that waits for its client to take earlier responses.
 const CONGESTED_PAUSES: (Duration, Duration) =
     (Duration::from_millis(1), Duration::from_millis(100));
 

@@ -173,7 +173,7 @@ async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, Status
     Ok(BASE64.encode(hash))
 }
 
-/// Hashes the password of a new user. As in etcd, that hash replaces a hash from the client.
+/// Replaces a new user's `password` by its hash. As in etcd, this overwrites a `hashed_password` that the client has sent.
 async fn hashed_user<N: Tasks>(
     node: &Rc<N>,
     mut request: AuthUserAddRequest,
@@ -185,7 +185,7 @@ async fn hashed_user<N: Tasks>(
     Ok(request)
 }
 
-/// Replaces the password in a `UserChangePassword` request by its hash. As in etcd, an empty one leaves the client's hash.
+/// Replaces the request's `password` by its hash. If it is empty, keeps the `hashed_password` that the client sent, as etcd does.
 async fn hashed_change<N: Tasks>(
     node: &Rc<N>,
     mut request: AuthUserChangePasswordRequest,

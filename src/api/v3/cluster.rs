@@ -95,8 +95,8 @@ pub fn member_update<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply
     }
 }
 
-/// Checks the URLs. If they are invalid and the member is unknown, etcd reports the unknown member. With valid URLs the
-/// request is proposed in any case, since `members` may lag.
+/// Validates the peer URLs of a `MemberUpdate`. As in etcd, "member not found" takes precedence over invalid URLs. With valid
+/// URLs an unknown id passes, because `members` may be outdated: the store checks the id later.
 fn checked_update(
     request: MemberUpdateRequest,
     members: &Members,

@@ -27,11 +27,11 @@ const REQUEST_ITEM_BYTES: usize = 512;
 /// A transaction with at most this many operations and compares reserves nothing from the memory budget.
 const UNCOUNTED_ITEMS_MAX: usize = 16;
 
-// A transaction that is nested too deeply must have enough items to reach `count_txn`, which rejects it.
+// Transactions with few operations skip the depth check in `count_txn`, so they must be too small to nest beyond `DEPTH_MAX`.
 const _: () = assert!(LIGHT_REQUEST_ITEMS_MAX <= txn::DEPTH_MAX);
 
-/// Reserves memory to decode a transaction. Fails the call, and returns `None`, if the memory budget is used up, or if the
-/// request has too many operations or URLs, nests too deeply, or is large and malformed.
+/// Checks a request before it is decoded, and reserves memory for a transaction. Fails the call and returns `None` for too many
+/// member URLs, or for a transaction that exceeds the memory budget, is too long or too deep, or is large and malformed.
 pub fn admit<N: State>(node: &N, mut call: Call) -> Option<Call> {
     let state = node.state();
     let items = match call.method {
@@ -92,7 +92,7 @@ fn too_many_items(items: usize, items_max: usize, bound: &str) -> Status {
     Status::new(Code::ResourceExhausted, text)
 }
 
-/// As a call's observer, a transaction's memory reservation is dropped, and so released, when the call ends.
+/// Lets a transaction's memory reservation be attached to its call, so that the memory is released when the call ends.
 impl Observer for Decoded {
     fn ended(self, _: End<'_>) {}
 }

@@ -77,7 +77,7 @@ impl<N: Leader> KeepAlives<N> {
             let Some((response, answer)) = self.waiting.front_mut() else {
                 return if self.has_ended { Poll::Ready(Some(Status::OK)) } else { Poll::Pending };
             };
-            // Wait until the client can take a response first: a TTL taken from the leader's channel and not sent would be lost.
+            // Wait until the stream can send before polling for the renewed TTL: the poll consumes it, so it must be sent now.
             if ready!(self.stream.poll_ready(context)).is_err() {
                 return Poll::Ready(None);
             }

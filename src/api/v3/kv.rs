@@ -244,7 +244,7 @@ impl<N: Upkeep> Observer for LargeRange<N> {
     }
 }
 
-/// Waits for the fair scheduler, and scans more of a range. Sends the response whole if it is then complete, and in parts if not.
+/// Waits for a turn, and scans one more slice of a range. Responds at once if that completes the range, or else in parts.
 fn read_on_in_turn<N: Tasks>(
     node: &Rc<N>,
     published: Arc<Published>,
@@ -280,8 +280,8 @@ fn read_on_in_turn<N: Tasks>(
     });
 }
 
-/// Sends a large `Range` response in parts. `begun` is a started scan with its output. With `None` the scan starts over, so that
-/// the request holds no key-values while it is queued.
+/// Sends a large `Range` response in parts. `begun` is the scan so far, with the key-values that it has encoded. Pass `None` to
+/// scan from the start, which saves that memory while the request waits for its turn.
 fn read_in_parts<N: Tasks>(
     node: &Rc<N>,
     published: &Published,
@@ -345,7 +345,7 @@ pub fn answer_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<
     });
 }
 
-/// Initial capacity of a `RangeStream` message: the bytes of one scan step, and a key-value that exceeds them.
+/// Initial capacity of a `RangeStream` message: the byte limit of a scan step, plus a margin for the key-value that crosses it.
 const PIECE_BYTES: usize = limits::RANGE_SLICE_BYTES + 64 * 1024;
 /// Protobuf's field number of `RangeStreamResponse.range_response`.
 const RANGE_STREAM_RESPONSE_FIELD: u32 = 1;

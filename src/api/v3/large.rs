@@ -20,10 +20,10 @@ use crate::rpc::reply::{Reply, ReplyStream};
 use crate::rpc::slow::Details;
 use crate::rpc::status::{CANCELLED, Code, Status};
 
-/// Bytes of key-values that one step adds up to find a response's size. Adding up is faster than encoding, so the step is larger.
+/// Bytes of key-values that one step counts to find a large response's size. Twice an encoding step, because counting is faster.
 const MEASURE_BYTES: usize = 2 * limits::RANGE_SLICE_BYTES;
 
-/// A response that holds more memory is dropped on another thread: it may consist of millions of allocations.
+/// A response that holds more bytes than this is freed on another thread: it may consist of millions of allocations.
 const DROPPED_ASIDE_BYTES: usize = 4 << 20;
 
 /// The kind of request that a response is for.
@@ -90,7 +90,7 @@ pub(super) fn answer<N: Tasks>(
             drop(held);
             return reply.fail(unsent.status(origin, header.revision));
         }
-        // The log of slow calls gets the time up to now: the time to send the response depends on the client.
+        // Stop timing the call for the slow-call log now: the time to send the response depends on the client.
         let took = Some(begun.elapsed());
         let mut stream = reply.stream();
         let message = send(&*working, read.into_message(header), &mut *stream, &share).await;

@@ -182,7 +182,8 @@ pub(super) async fn permit_list<N: Tasks>(
             permitted.map(|()| next)
         };
         place = node.aside(slice).await?;
-        // Let other work run. A timeout is ignored: if the shard stays overloaded, the listing after this check fails the call.
+        // Let other work run. A timeout of this wait is ignored: if the shard stays overloaded, the call times out later, while
+        // it lists the leases.
         next_turn(node, &reply.share()).await.ok();
     }
     Ok(())
@@ -228,7 +229,7 @@ async fn in_slices<N: Tasks, P: Send + 'static>(
     response
 }
 
-/// Polling interval of a large response that waits while its connection is congested, or its shard builds too many others.
+/// Pause before building a large response is tried again, if the connection is congested or the shard builds too many.
 const LARGE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The reason to stop encoding a large response, if there is one.

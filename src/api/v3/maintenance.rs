@@ -182,8 +182,8 @@ async fn hash_kv<N: Upkeep>(
     Ok(Encoded::new(&hash))
 }
 
-/// Hashes the keys' history up to `revision`, or all of it if that is 0. The hash equals that of an etcd with the same
-/// history. The last compacted revisions have the hash from before their compaction.
+/// Hashes the keys' history up to `revision`, or all of it if that is 0. The hash equals that of an etcd with the same history.
+/// If `revision` was the target of a recent compaction, returns the hash that was saved at that compaction.
 pub(super) async fn hash_history<N: Upkeep>(
     node: &N,
     share: &Share,

@@ -62,7 +62,7 @@ pub(super) struct QueueKey {
     pub(super) lease: Lease,
     /// The `create_revision` of the caller's key, which is its position in the queue.
     pub(super) revision: i64,
-    /// The response header of the request that created the caller's key in the queue, or found it there.
+    /// Response header of the transaction that created the caller's key for the lock or election, or found that it exists.
     pub(super) entered: Option<ResponseHeader>,
     /// The header of the last response that showed the caller's key to exist.
     pub(super) header: Option<ResponseHeader>,

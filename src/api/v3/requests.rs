@@ -35,10 +35,10 @@ pub(crate) fn malformed(why: impl std::fmt::Display) -> Status {
 /// A request with more operations, compares or URLs is *heavy*: decoded, it takes much more memory than its bytes.
 pub(super) const LIGHT_REQUEST_ITEMS_MAX: usize = 512;
 
-/// Largest message that cannot exceed `LIGHT_REQUEST_ITEMS_MAX`: each operation, compare or URL takes two bytes or more.
+/// A request up to this size has at most `LIGHT_REQUEST_ITEMS_MAX` operations, compares or URLs: each takes two bytes or more.
 pub(super) const LIGHT_BYTES_MAX: usize = 2 * LIGHT_REQUEST_ITEMS_MAX;
 
-/// Whether a request has more than [`LIGHT_REQUEST_ITEMS_MAX`] items, or may have because it is malformed.
+/// Whether a request has more than [`LIGHT_REQUEST_ITEMS_MAX`] operations, compares or URLs, or is too malformed to count them.
 pub fn is_heavy(method: Method, message: &[u8]) -> bool {
     match method {
         _ if message.len() <= LIGHT_BYTES_MAX => false,

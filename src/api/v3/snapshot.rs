@@ -23,7 +23,7 @@ use crate::rpc::encoded::Encoded;
 use crate::rpc::reply::{Cancelled, Reply, ReplyStream};
 use crate::rpc::status::{CANCELLED, Code, Status};
 
-/// Records that one step of a snapshot for a client reads before the thread does other work.
+/// Number of records that the export for `Maintenance.Snapshot` reads in one step. Its thread does other work between steps.
 const SNAPSHOT_STEP_RECORDS: usize = 20_000;
 /// Protobuf's field number of `SnapshotResponse.blob`.
 const BLOB_FIELD: u32 = 3;
@@ -35,7 +35,7 @@ pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
         return reply.fail(status);
     }
     let view = node.published().view.clone();
-    // Refuse a snapshot of incomplete data: a migration may have begun to copy etcd anew since the call was admitted.
+    // Refuse a snapshot while a migration copies etcd's data. The copy may have restarted since this call was admitted.
     if view.mirror().is_some_and(|mirror| mirror.phase() == Phase::Copying) {
         let text = "etcdserver: not everything is copied yet from the cluster that is followed";
         return reply.fail(Status::new(Code::Unavailable, text));

@@ -39,8 +39,8 @@ pub(super) fn end_without_leader<N: Leader>(
     }
 }
 
-/// Waits until all members understand a feature, since a new cluster agrees on its version after the first election.
-/// `what` names the feature in the error, in the plural.
+/// Waits briefly until the cluster version allows `feature`: a new cluster raises its version only after its first election.
+/// `what` is the feature's name, in the plural, for the error after a timeout.
 pub(super) async fn await_feature<N: Tasks>(
     node: &Rc<N>,
     feature: Feature,

@@ -9,7 +9,7 @@ pub(crate) fn times(number: &str, unit: i64) -> Option<i64> {
     }
     let mut value = if whole.is_empty() { 0 } else { whole.parse::<i64>().ok()? };
     value = value.checked_mul(unit)?;
-    // Use 18 digits of the fraction: the rest is below a nanosecond, even of an hour. Multiplying them by a unit needs `u128`.
+    // Ignore fraction digits after the 18th: even for hours, they are below a nanosecond. 18 digits times `unit` need `u128`.
     let mut scale: u128 = 1;
     let mut numerator: u128 = 0;
     for digit in fraction.chars().take(18) {

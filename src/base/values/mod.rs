@@ -50,7 +50,7 @@ fn number(digits: &str, whole: &str) -> Result<u64, String> {
         [b'0', _, ..] => (&lower[1..], 8),
         _ => (lower.as_str(), 10),
     };
-    // A `_` may follow a prefix, but a decimal number cannot begin with one.
+    // As in Go, `_` may follow a base prefix (`0x_ff`), but cannot begin a decimal number (`_1`).
     let first = if radix == 10 { digits } else { digits.strip_prefix('_').unwrap_or(digits) };
     let is_number =
         |group: &str| !group.is_empty() && group.chars().all(|digit| digit.is_digit(radix));

@@ -19,7 +19,7 @@ use tokio::runtime;
 /// A server of an SRV record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// Whether the record is of the service with `-ssl`, so that the server uses TLS.
+    /// Whether the server uses TLS: its SRV record has a name with `-ssl`, such as `_etcd-server-ssl._tcp.DOMAIN`.
     pub is_encrypted: bool,
     /// Host name without a final dot.
     pub host: String,

@@ -80,7 +80,7 @@ struct Worker {
     connector: Connector,
     timeouts: Timeouts,
     limits: Limits,
-    /// The connection kept for reuse. Only kept after a success: a server that refuses an upload may leave its body unread.
+    /// The keep-alive connection. Kept only after a success: a server may leave the body of a refused request unread.
     idle: Option<Session<Stream<Socket>>>,
 }
 
@@ -121,7 +121,7 @@ impl Worker {
     }
 }
 
-/// Runs `work`, and fails if its socket does not wake the task for `time`. So a slow upload goes on while bytes move.
+/// Runs `work`, and fails once its socket has been inactive for `time`. A slow transfer that makes progress does not time out.
 async fn unless_stalled<T>(
     time: Duration,
     work: impl Future<Output = io::Result<T>>,

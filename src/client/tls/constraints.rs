@@ -136,7 +136,7 @@ impl NameConstraints {
         self.permitted.len() + self.excluded.len()
     }
 
-    /// Checks a name against the constraints of a CA in its chain. The error continues the sentence "the certificate NAME".
+    /// Checks that this CA's name constraints allow `name`. The error text lacks a subject: "has name constraints, and ...".
     pub(super) fn check(&self, name: &Name) -> Result<(), String> {
         let Some(domain) = name.domain() else {
             return Err(format!("has name constraints, and {name} cannot be compared with them"));

@@ -47,7 +47,7 @@ pub enum Error {
 pub enum Cause {
     #[error("{error}{}", ownership::explain(path, error))]
     Unreadable {
-        /// The unreadable file. The error text examines it to explain a denied permission.
+        /// The unreadable file, kept so that the error message can explain a "permission denied".
         path: PathBuf,
         error: io::Error,
     },

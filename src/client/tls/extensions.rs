@@ -44,7 +44,7 @@ pub(super) struct Extensions {
 }
 
 impl Extensions {
-    /// Parses a certificate's extensions. The error continues the sentence "the certificate NAME".
+    /// Parses a certificate's extensions. An error text, such as "has the extension X twice", follows the certificate's name.
     pub(super) fn parse(all: &[X509Extension<'_>]) -> Result<Self, String> {
         let mut extensions = Self::default();
         let mut seen = BTreeSet::new();

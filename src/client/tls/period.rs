@@ -60,7 +60,7 @@ pub(super) struct Period {
     pub(super) not_after: Time,
 }
 
-/// Why a certificate is not valid now. The text follows the certificate's name.
+/// Why a certificate is not valid now. Error messages print it after the certificate's name, as in "NAME expired at TIME".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OutOfDate {
     #[error("expired at {0}")]

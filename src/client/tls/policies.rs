@@ -31,7 +31,7 @@ impl Policies {
         Some(())
     }
 
-    /// The policies of this certificate that are valid, given the `expected` ones that its issuers allow.
+    /// This certificate's policy OIDs that its issuers allow (`expected`). If `allows_any`, its `anyPolicy` matches all of those.
     fn narrow<'a>(&'a self, expected: &BTreeSet<&'a [u8]>, allows_any: bool) -> BTreeSet<&'a [u8]> {
         let is_expected =
             |id: &&[u8]| *id != ANY && (expected.contains(id) || expected.contains(ANY));
@@ -43,7 +43,7 @@ impl Policies {
         valid
     }
 
-    /// Applies this certificate's policy mappings to `valid`. Returns the policies that the next certificate may have.
+    /// Applies this CA's `policyMappings` to its `valid` policy OIDs. Returns the OIDs allowed in certificates that it issues.
     fn map<'a>(&'a self, valid: &BTreeSet<&'a [u8]>, allows_mapping: bool) -> BTreeSet<&'a [u8]> {
         let mut expected = valid.clone();
         for (from, _) in &self.mappings {
@@ -58,13 +58,14 @@ impl Policies {
     }
 }
 
-/// Checks the policies of a chain. `intermediates` begin below the trusted certificate, whose own policies do not count.
-/// Each comes with whether its subject is its issuer.
+/// Whether a certificate chain meets its policy constraints. `intermediates` run from the root towards `leaf`, without the
+/// trusted root, whose policies are ignored. The `bool` marks a self-issued certificate.
 pub(super) fn are_valid<'a>(
     intermediates: impl Iterator<Item = (&'a Policies, bool)>,
     leaf: &'a Policies,
 ) -> bool {
-    // Certificates left until a policy is required, mapping is forbidden, and `anyPolicy` is ignored (RFC 5280, 6.1.2).
+    // RFC 5280's countdowns (6.1.2) of certificates until `requireExplicitPolicy`, `inhibitPolicyMapping` and `inhibitAnyPolicy`
+    // take effect.
     let (mut explicit, mut mapping, mut any) = (u32::MAX, u32::MAX, u32::MAX);
     let mut expected = BTreeSet::from([ANY]);
     let mut all_have_policies = true;

@@ -88,8 +88,8 @@ fn is_complete(message: &[u8]) -> bool {
     }
 }
 
-/// The position and value of extension `wanted`, if `messages` begin with a `ClientHello`. The `ClientHello` may be truncated, as
-/// it is in the hash for a resumed session.
+/// The position and value of extension `wanted`, if `messages` begin with a `ClientHello`. Accepts a truncated `ClientHello`,
+/// because TLS hashes a truncated one when it resumes a session.
 fn find(messages: &[u8], wanted: [u8; 2]) -> Option<(usize, &[u8])> {
     let length = |at: usize, bytes: usize| {
         let number = messages.get(at..at + bytes)?;
@@ -124,7 +124,7 @@ pub(super) fn restored(messages: &[u8]) -> Cow<'_, [u8]> {
     restored
 }
 
-/// The cipher suites of `rustls`, changed to hash each `ClientHello` as it was before [`hide`] edited it.
+/// The cipher suites of `rustls`, changed to hash the original `ClientHello`, even if an invalid server name in it was hidden.
 pub(super) static CIPHER_SUITES: LazyLock<Vec<SupportedCipherSuite>> = LazyLock::new(|| {
     let common = |common: &CipherSuiteCommon| CipherSuiteCommon {
         hash_provider: Box::leak(Box::new(Restoring(common.hash_provider))),
@@ -143,7 +143,8 @@ pub(super) static CIPHER_SUITES: LazyLock<Vec<SupportedCipherSuite>> = LazyLock:
     suites.collect()
 });
 
-/// Wraps a hash so that it sees a `ClientHello` as the client has sent it. `rustls` passes each `ClientHello` in one call.
+/// Wraps the handshake's hash, and undoes the hiding of an invalid server name in its input, so that client and server hash the
+/// same bytes. Relies on `rustls` passing each `ClientHello` in one call.
 struct Restoring<T>(T);
 
 impl Hash for Restoring<&'static dyn Hash> {

@@ -47,7 +47,7 @@ pub(super) enum Scheme {
 }
 
 impl Scheme {
-    /// The scheme of a certificate's signature. The error describes an unsupported one, after the words "signed with".
+    /// Parses a certificate's signature algorithm. If it is unsupported, the error text completes the phrase "signed with ...".
     pub(super) fn of(algorithm: &AlgorithmIdentifier<'_>) -> Result<Self, String> {
         let id = dotted(&algorithm.algorithm).unwrap_or_default();
         Ok(match id.as_str() {

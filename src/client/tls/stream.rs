@@ -194,7 +194,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         }
         let is_first = self.tls.handshake_kind().is_none();
         self.decrypt(&held)?;
-        // After a HelloRetryRequest, expect a second `ClientHello` whose invalid server name must be hidden from `rustls`.
+        // `rustls` refuses an invalid server name (SNI), so such a name is hidden from it. After a HelloRetryRequest the client
+        // repeats the name in a second `ClientHello`, so intercept that one too.
         let is_retried =
             self.tls.handshake_kind() == Some(HandshakeKind::FullWithHelloRetryRequest);
         self.hello = (hello == Hello::Hidden && is_first && is_retried).then(Vec::new);

@@ -70,7 +70,7 @@ fn check_signature(
     Ok(HandshakeSignatureValid::assertion())
 }
 
-/// Reads the certificates that follow the leaf, each once. As in Go, also those that no chain needs must be readable.
+/// Parses the certificates sent after the leaf, without duplicates. As in Go, a malformed one is an error even if it is unneeded.
 fn parse_all(sent: &[CertificateDer<'_>]) -> Result<Vec<Certificate>, Violation> {
     let mut seen: BTreeSet<&[u8]> = BTreeSet::new();
     sent.iter().filter(|der| seen.insert(der)).map(|der| Certificate::parse(der)).collect()
@@ -95,7 +95,7 @@ pub fn check_client(
 
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
-    /// Subjects of the trusted CAs, by which a client chooses its certificate. Empty: any.
+    /// Subjects of the trusted CAs, sent to a client so that it can choose a certificate. If empty, it may choose any.
     subjects: Vec<DistinguishedName>,
     trusted: Trusted,
     rules: Rules,
@@ -142,7 +142,7 @@ impl ClientCertVerifier for ClientVerifier {
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
     pub(super) servers: Servers,
-    /// A domain that the server's certificate may have instead of the server's name, and whether the domain is required.
+    /// The domain of DNS discovery. With `true` the server's certificate must name it; with `false` it may name the host instead.
     pub(super) domain: Option<(ServerName<'static>, bool)>,
     pub(super) rules: Rules,
 }
@@ -158,7 +158,8 @@ pub(super) enum Servers {
 }
 
 impl ServerVerifier {
-    /// The bytes that a server has signed in TLS 1.2: `message` unchanged, since it has only random bytes and the key share.
+    /// The bytes that a server has signed in TLS 1.2: `message` unchanged. Only a client's signature covers the `ClientHello`, in
+    /// which a hidden server name may have to be restored.
     fn signed(message: &[u8]) -> Cow<'_, [u8]> {
         Cow::Borrowed(message)
     }

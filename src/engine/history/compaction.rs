@@ -12,7 +12,7 @@ use crate::blob::Checked;
 use crate::change::ChangeId;
 use crate::cpu::give_way;
 
-/// One job covers about this many changes at most, in whole revisions, so that a checkpoint does not wait long for it.
+/// A compaction job ends after about this many changes, at the end of a revision, so that it does not delay checkpoints long.
 const CHANGES_MAX: usize = if cfg!(test) { 40 } else { 1 << 19 };
 /// Prefetch distance, in versions, of the loop that marks replaced versions as dead.
 const SLOTS_AHEAD: usize = 8;

@@ -28,7 +28,7 @@ pub(crate) struct Marks {
     /// A bit for each record of the segment, set if a compaction has removed the record.
     pub(crate) bits: Vec<u64>,
     pub(crate) count: u64,
-    /// Bytes that the compacted records and their directory slots take in the segment.
+    /// Bytes that the compacted records take in the segment, including their entries in its table of record ids and offsets.
     pub(crate) bytes: u64,
 }
 
@@ -81,7 +81,7 @@ pub(crate) struct History {
     /// The number of records that no compaction has removed. `kept_bytes` is their size in the history and the index.
     pub(crate) kept: u64,
     pub(crate) kept_bytes: u64,
-    /// Compactions have processed the changes before this revision. 0 before the first compaction.
+    /// One more than the revision up to which the history is compacted. 0 before the first compaction.
     pub(crate) compacted_before: u64,
 }
 
@@ -169,7 +169,7 @@ impl History {
         }
     }
 
-    /// Keeps the current segments from being joined with later writes, so that a background job can refer to them.
+    /// Stops merging the existing in-memory segments with newer ones, so that they stay the same while a background job runs.
     pub(crate) fn freeze(&mut self) {
         if !self.young.is_empty() {
             Arc::make_mut(&mut self.sealed).append(&mut self.young);
@@ -210,7 +210,7 @@ impl History {
         (begun(&self.sealed) + begun(&self.young) + usize::from(is_pending)).saturating_sub(1)
     }
 
-    /// Prefetches into the CPU's cache the part of a segment's record directory where the search for change `id` begins.
+    /// Speeds up a later search for change `id`: prefetches its likely place in a segment's table of ids into the CPU's cache.
     #[inline]
     pub(crate) fn load_slot(&self, id: ChangeId) {
         self.get(self.segment_of(id)).inspect(|(records, _, last)| records.load_slot(id, *last));

@@ -4,7 +4,8 @@ use super::{Changes, History};
 use crate::change::ChangeId;
 use crate::damage::insist;
 
-/// Number of replaced versions that are looked up together, after their slots were prefetched into the CPU's cache.
+/// Number of overwritten or deleted key versions whose lookups in the history are batched, so that their CPU cache misses
+/// overlap.
 const BATCH: usize = 32;
 /// Bytes that reading a change takes from the caller's budget, in addition to the length of its value.
 const CHANGE_BYTES: usize = 128;

@@ -58,8 +58,9 @@ impl Rewrite {
     }
 }
 
-/// The first segments that are worth a rewrite: those for which `is_sparse` holds, with their small neighbours, or at least four
-/// small ones of a similar size. This bounds write amplification: a rewrite either frees space or doubles a segment's size.
+/// Finds the first range of history segments that is worth rewriting as one: segments with many dead records (`is_sparse`) and
+/// their small neighbours, or at least four small ones of a similar size. So each rewrite either frees space or doubles a
+/// segment's size, which bounds write amplification.
 pub(crate) fn worth_rewriting(
     parts: &[Part],
     is_sparse: impl Fn(&Part) -> bool,

@@ -11,7 +11,7 @@ use crate::numbers::{Input, put_numbers, put_varint};
 /// Size of a directory slot: the revision relative to the segment's first, the change's `sub`, and the record's end offset.
 pub(crate) const SLOT_BYTES: usize = 12;
 const FOOTER_BYTES: usize = 16;
-/// The highest difference of two revisions in a segment.
+/// Limit of a segment's last revision minus its first: revisions are stored as 32-bit offsets from the first.
 pub(crate) const SPAN_MAX: u64 = u32::MAX as u64;
 /// Approximate size of an index entry without its key.
 const ENTRY_BYTES: u64 = 20;
@@ -149,7 +149,7 @@ impl<'a> Records<'a> {
         load_ahead(self.data.get(range).unwrap_or_default(), 8);
     }
 
-    /// Prefetches into the CPU's cache the part of the segment's directory where a search for change `id` begins.
+    /// Prefetches into the CPU's cache the part of the segment's table of record offsets where change `id` probably is.
     #[inline]
     pub(crate) fn load_slot(&self, id: ChangeId, last: ChangeId) {
         let guess = id.revision.saturating_sub(self.base) as f64 * self.density(last);
@@ -219,7 +219,7 @@ impl Segment {
         Ok(segment)
     }
 
-    /// The segment's byte ranges from which the id of record `index` is computed: its directory slot, and the footer.
+    /// The byte ranges that encode the change id of record `index`: its slot in the table of records, and the segment's footer.
     pub(crate) fn places_of_id(&self, index: usize) -> impl Iterator<Item = Range<usize>> {
         let footer = self.blob.len() - FOOTER_BYTES;
         let slot = footer - (self.count - index) * SLOT_BYTES;
@@ -262,7 +262,7 @@ impl Slots {
         self.slots.push(slot);
     }
 
-    /// Appends the directory and the footer to the records in `out`, and resets the slots for the next segment.
+    /// Completes the segment in `out` by appending its table of record offsets and its footer. Clears the table for reuse.
     pub(crate) fn finish(&mut self, out: &mut Vec<u8>) {
         out.reserve_exact(self.slots.len() * SLOT_BYTES + FOOTER_BYTES);
         out.extend_from_slice(self.slots.as_flattened());

@@ -7,9 +7,9 @@ use crate::run::{Run, Sum};
 /// The progress of a resumable count of keys. All its steps must read the same snapshot.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Count {
-    /// Number of index runs whose keys are already in the sum. A paused count resumes at the next run.
+    /// Number of index runs whose keys are completely counted. The next call of `count_some` skips them.
     runs: usize,
-    /// The offset in the current index run at which a paused count of keys resumes.
+    /// The offset in a partly counted index run at which the next call of `count_some` continues.
     done: u64,
     sum: i64,
 }

@@ -10,10 +10,10 @@ use crate::change::ChangeId;
 use crate::run::filter::Hash;
 use crate::run::{Entry, Residence, Run, descend, newest_entries};
 
-/// The newest index entries of some keys, looked up in advance so that the writer has to search only newer changes.
+/// The newest index entries of some keys, looked up in advance. A later write of such a key searches only the changes since then.
 pub struct Found {
     pub(super) lineage: Arc<()>,
-    /// The cached look-ups cover all changes before this revision. Later changes must still be searched in the index.
+    /// The first revision whose changes these cached look-up results may lack. From it on, the index must still be searched.
     pub(super) since: u64,
     hashes: Vec<Hash>,
     keys: Vec<Key>,
@@ -24,7 +24,7 @@ pub struct Found {
 struct Key {
     key: Range<usize>,
     end: usize,
-    /// The change id, `is_live` and `was_live` of the key's newest index entry. `None` if the index lacks the key.
+    /// The key's newest change: (its id, whether the key exists after it, whether it existed before). `None` for an unknown key.
     entry: Option<(ChangeId, bool, bool)>,
 }
 

@@ -6,7 +6,7 @@ use super::Index;
 use crate::change::ChangeId;
 use crate::run::{Entry, Run, RunCursor};
 
-/// After this many deleted keys in a row, a binary search with counts finds the next live key faster than iterating.
+/// After this many deleted keys in a row, `next_live` skips further ones by binary search, which is then faster than iterating.
 const DEAD_BEFORE_COUNT: usize = 512;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

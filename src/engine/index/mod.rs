@@ -25,7 +25,7 @@ pub(crate) struct Index {
     cells: Vec<u8>,
     /// The number of live keys.
     pub(crate) live: u64,
-    /// A token that only this index and its snapshots share. Comparing its address detects cached look-ups of another index.
+    /// Identifies this index and its snapshots by pointer equality, so that key look-ups made in another index are not reused.
     lineage: Arc<()>,
     pub(crate) found: Option<Found>,
 }
@@ -40,8 +40,8 @@ impl Index {
         Found::new(&self.runs, &self.lineage, keys, from)
     }
 
-    /// Caches the key look-ups in `found`, unless they are from another index, or a merge may have dropped a deletion that came
-    /// after them. Merges drop superseded changes and deletions before the revision `folded`.
+    /// Caches `found`, key look-ups that were done in advance. Discards them if they are from another index, or older than the
+    /// compacted revision `folded`: a key may have been deleted since, and a merge may have dropped its tombstone.
     pub(crate) fn adopt(&mut self, found: Found, folded: u64) {
         let is_valid = Arc::ptr_eq(&found.lineage, &self.lineage) && folded <= found.since;
         self.found = is_valid.then_some(found);

@@ -22,8 +22,8 @@ const STEP_BYTES_MIN: usize = if cfg!(test) { 64 } else { 1024 };
 /// Minimum number of sorted runs of the index that are merged into one.
 const FAN_IN: usize = 4;
 
-/// How many of the newest runs to merge, given their sizes: the longest suffix whose oldest run has at most 3/8 of the size of
-/// the others together. So an entry's run grows about fourfold in each merge.
+/// How many of the newest runs to merge, given all sizes, oldest first: the most for which the oldest merged run has at most 3/8
+/// of the others' total size, or 0 if fewer than `FAN_IN`. So the output is about four times as large as that run, or more.
 pub(crate) fn tier(sizes: impl DoubleEndedIterator<Item = u64>) -> usize {
     let (mut newer, mut most) = (0, 0);
     for (before, size) in sizes.rev().enumerate() {
@@ -40,7 +40,7 @@ pub(crate) fn tier(sizes: impl DoubleEndedIterator<Item = u64>) -> usize {
 pub(crate) struct Merges {
     /// The unfinished merges, oldest first, each with its output so far.
     merges: Vec<(Merge, Vec<u8>)>,
-    /// The newest run that a checkpoint is writing. It is not merged, nor are those before it.
+    /// The newest index run that a checkpoint in progress writes to disk. Only newer runs may be merged in memory meanwhile.
     frozen: Option<Arc<Run>>,
 }
 

@@ -20,7 +20,7 @@ pub(super) fn leaf_end(offset: usize) -> usize {
 /// The unfinished, rightmost node of one level of the B-tree.
 struct Level {
     node: NodeBuilder,
-    /// Creations minus deletions of keys below the node so far, with their lowest and highest revision, for the parent's cell.
+    /// The subtree's summary for the parent node: keys created minus keys deleted, and the revision range of those changes.
     sums: Child,
 }
 
@@ -36,7 +36,8 @@ pub(super) struct Builder {
     /// The last key of the previous leaf. `None` while the first leaf is built.
     last_key: Option<Vec<u8>>,
     filter: Vec<u8>,
-    /// Hashes of the current leaf's keys. They enter the Bloom filter when the leaf ends, so its blocks can be prefetched first.
+    /// Hashes of the current leaf's keys. They are added to the Bloom filter only when the leaf is complete, which gives the CPU
+    /// time to prefetch the filter's cache lines.
     hashes: Vec<Hash>,
     footer: Footer,
 }
@@ -88,7 +89,8 @@ impl Builder {
         let (mut first, sums) = (own.node.entry(0), std::mem::replace(&mut own.sums, Child::EMPTY));
         if level == 0 {
             self.hashes.drain(..).for_each(|hash| hash.add_to(&mut self.filter));
-            // Shorten the separator to the shortest key after the previous leaf, unless one key's entries span both leaves.
+            // The parent node needs only the shortest prefix of this leaf's first key that sorts after the previous leaf's last
+            // key. If both keys are equal, it needs the whole key and the change id.
             let common = self.last_key.as_ref().map(|last| common_bytes(last, first.key));
             if common != Some(first.key.len()) {
                 first.key = &first.key[..common.map_or(0, |common| common + 1)];

@@ -7,7 +7,7 @@ use crate::change::ChangeId;
 const STEPS_BEFORE_SEEK: usize = 8;
 
 pub(crate) struct RunCursor<'a> {
-    /// The run that the cursor reads. `None` for a single leaf outside any run, such as the pending entries.
+    /// The run that the cursor reads. `None` if it reads a single leaf outside any run, such as the index's write buffer.
     pub(crate) run: Option<&'a Run>,
     leaf: Node<'a>,
     index: usize,
@@ -38,7 +38,7 @@ impl<'a> RunCursor<'a> {
         self.load();
     }
 
-    /// Moves to the newest entry of the last key before `key`, or of the last key of all.
+    /// Moves to the newest index entry of the greatest key below `key`. If `key` is `None`, of the run's greatest key.
     pub(crate) fn seek_before(&mut self, key: Option<&[u8]>) {
         let before = |node: &Node<'_>| key.map_or(node.len(), |it| node.before(it, ChangeId::MAX));
         self.entry = match self.run {

@@ -19,15 +19,15 @@ pub(crate) struct Merge {
     folded: u64,
 }
 
-/// Reads a run in the order of its bytes, and verifies them.
+/// A sequential reader of the index entries of one input run of a merge. It checks the run for damage as it reads.
 struct Scan<'a> {
-    /// The run that is scanned. `None` for a single leaf outside any run, such as the pending entries.
+    /// The run that is read. `None` if the input is a single leaf of new index entries that are in no run yet.
     run: Option<&'a Run>,
     node: Node<'a>,
     offset: usize,
     next: usize,
     index: usize,
-    /// The scan's current index entry, both decoded and as encoded bytes.
+    /// This input run's next index entry to merge, decoded and as encoded bytes.
     cell: Option<(Entry<'a>, &'a [u8])>,
 }
 
@@ -111,12 +111,13 @@ impl Merge {
     }
 }
 
-/// The unfinished scans, in descending order of their keys. The last scan is at the newest entry of the smallest key.
+/// The priority queue of a merge: `(current key, number)` of each unfinished input run. The last element is merged next: it has
+/// the smallest key, and among equal keys the newest run.
 struct Order<'a>(Vec<(&'a [u8], usize)>);
 
 impl<'a> Order<'a> {
-    /// Queues the scan of input run `number` by its current key. Insertion sort suits this: a large run often has the smallest
-    /// key again, which takes one comparison.
+    /// Puts input run `number` into the merge's priority queue, by its current key. Insertion sort is fast here: a large run
+    /// often supplies the next key many times in a row, and then each insertion takes one comparison.
     #[inline(always)]
     fn insert(&mut self, scans: &[Scan<'a>], number: usize) {
         let Some((Entry { key, .. }, _)) = scans[number].cell else { return };

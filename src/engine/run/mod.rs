@@ -76,7 +76,7 @@ struct Child {
     offset: u64,
     /// Prefix sum for counting keys: creations minus deletions in this child's subtree and in those of its earlier siblings.
     through: i64,
-    /// The lowest revision at which an entry below the child creates or deletes a key. `newest` is the highest.
+    /// The lowest revision at which an index entry in this child's subtree creates or deletes a key. `newest` is the highest.
     oldest: u64,
     newest: u64,
 }
@@ -182,7 +182,7 @@ impl Run {
         if !node.is_branch() {
             return accepted.next().map(|index| node.entry(index));
         }
-        // Fall back to earlier children: a child's separator key may be before the search bound although all its entries are not.
+        // Try the children from right to left: one whose separator key is below the search bound may have no entry below it.
         accepted.find_map(|index| self.last_below(Child::of(&node, index).offset as usize, count))
     }
 }

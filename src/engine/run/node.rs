@@ -74,7 +74,7 @@ pub(crate) struct Node<'a> {
     flags: u8,
     /// Length of the prefix that all keys have in common.
     prefix: u8,
-    /// The blob that contains the node, to name it in reports of damage. `None` for the write buffer and for a verified copy.
+    /// The run's data that contains the node, for damage reports. `None` for a node in the write buffer or in a verified copy.
     blob: Option<&'a Blob>,
 }
 
@@ -127,7 +127,8 @@ impl<'a> Node<'a> {
         self.try_cell(index).unwrap_or_else(|| self.damaged()).0
     }
 
-    /// Reports an invalid cell. Any cell may be invalid: the kernel may read a page again after its checksum was verified.
+    /// Aborts with a damage report for an undecodable entry. This can happen even after the page's checksum was verified, since
+    /// the kernel may evict the page and read it from the disk again.
     #[cold]
     pub(super) fn damaged(&self) -> ! {
         let blob = self.blob.expect("invariant: a node in the heap is valid");
@@ -189,7 +190,8 @@ impl<'a> Node<'a> {
         if prefix == 0 {
             return low;
         }
-        // Check that `key` has the node's common prefix, as the search assumed. Use a cell near the result to avoid a cache miss.
+        // The binary search skipped the prefix that all keys of the node share, so compare it with `key` now. Read the prefix
+        // from an entry next to the search result, which is probably in the CPU's cache.
         let near = low.saturating_sub(usize::from(self.is_branch())).min(self.len() - 1);
         let common = self.entry(near).key.get(..prefix).unwrap_or_else(|| self.damaged());
         match key[..key.len().min(prefix)].cmp(common) {

@@ -32,7 +32,7 @@ pub enum Residence {
     Memory,
     /// Prefetches the leaves of all keys from the disk before it reads the first one.
     Disk,
-    /// Reads most uncached leaves [with `O_DIRECT`](direct). For keys that nothing else reads soon.
+    /// Reads most uncached index leaves [with `O_DIRECT`](direct), past the page cache. For keys that are not read again soon.
     DiskUncached,
 }
 
@@ -40,7 +40,7 @@ pub enum Residence {
 pub(crate) struct Descent<'r, 'k> {
     pub(crate) key: &'k [u8],
     pub(crate) hash: Hash,
-    /// The index runs, from the oldest to the newest one that may contain the key. This look-up descends the last one's B-tree.
+    /// The index runs, oldest first, up to the newest whose Bloom filter matches the key. That newest run is searched first.
     runs: &'r [Arc<Run>],
     offset: usize,
     height: u64,
@@ -69,7 +69,8 @@ impl<'r> Descent<'r, '_> {
         }
     }
 
-    /// The `O_DIRECT` read of the key's index leaf. `None` if the leaf is cached, or was picked to enter the page cache.
+    /// Prepares an `O_DIRECT` read of the key's index leaf. `None` if the leaf is in the page cache. Also `None` for one in
+    /// `ADMITTED_ONE_OF` uncached leaves, which is read into the page cache instead.
     fn read_if_missing(&self) -> Option<Read<'r>> {
         let (blob, leaf) = (&self.runs.last()?.blob, self.offset..leaf_end(self.offset));
         let read = blob.read_if_missing(&leaf)?;
@@ -81,7 +82,7 @@ impl<'r> Descent<'r, '_> {
         Some(read)
     }
 
-    /// Parses the leaf from a copy of its pages. `None` if the copy is too short or damaged: the caller then reads the mapping.
+    /// Parses an index leaf from a copy of its pages. `None` if that is short or damaged: then the mapped file is read.
     fn leaf_in<'c>(&self, copy: &'c [u8]) -> Option<Node<'c>> {
         let (blob, skipped) = (&self.runs.last()?.blob, self.offset % PAGE_BYTES);
         let mut pages = (self.offset - skipped..).step_by(PAGE_BYTES).zip(copy.chunks(PAGE_BYTES));
@@ -101,7 +102,7 @@ impl<'r> Descent<'r, '_> {
         let index = leaf.before(self.key, ChangeId::MAX);
         let entry = (index < leaf.len()).then(|| leaf.entry(index));
         entry.filter(|entry| entry.key == self.key).or_else(|| {
-            // On a miss, do a plain search of the runs: the Bloom filter gave a false positive, or the key begins the next leaf.
+            // The leaf lacks the key: the Bloom filter gave a false positive, or the key begins the next leaf. Search run by run.
             let runs = &self.runs[..self.runs.len() - usize::from(index < leaf.len())];
             let mut runs = runs.iter().rev().filter(|run| run.may_have(self.hash));
             runs.find_map(|run| run.find(self.key, ChangeId::MAX))

@@ -9,14 +9,14 @@ use crate::change::ChangeId;
 /// A resumable sum of the creations minus the deletions of keys in one run.
 pub(crate) struct Sum<'a> {
     pub(crate) until: ChangeId,
-    /// The number of index entries that may still be read before the count of keys pauses.
+    /// How many more index entries this call may read to count keys. At 0 it returns, and a later call resumes the counting.
     pub(crate) budget: &'a mut usize,
     /// Where a paused count of keys resumes: the run's B-tree nodes before this byte offset are already included in `sum`.
     pub(crate) done: u64,
     pub(crate) sum: i64,
 }
 
-/// Start and end of a key range. A bound is `None` if it excludes no key of the current node.
+/// Start and end of the key range to count. A bound is `None` if it excludes no key of the B-tree node that is being visited.
 type Bounds<'a> = (Option<&'a [u8]>, Option<&'a [u8]>);
 
 impl Sum<'_> {
@@ -60,7 +60,7 @@ impl Sum<'_> {
             let begin = index;
             let mut child = Child::of(&node, index);
             if child.offset < self.done || child.oldest > self.until.revision {
-                // Skip this subtree: it was counted before a pause, or it creates and deletes no key up to `until`.
+                // Skip this subtree: an earlier call has counted it, or all its creations and deletions are later than `until`.
             } else if is_inner && ChangeId::last_of(child.newest) <= self.until {
                 if is_all_visible {
                     index = last - usize::from(to.is_some());

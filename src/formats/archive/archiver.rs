@@ -55,7 +55,7 @@ impl Archiver {
         view: impl Fn() -> View + Send + 'static,
     ) -> io::Result<(Self, Queue)> {
         let needed = Needed::default();
-        // Create the writer before the member opens its raft log, which must know the entries that the archive still needs.
+        // Create the archive's writer before the raft log is opened: it sets `needed`, the first entry that the log must keep.
         let writer = directory.map(|directory| {
             Writer::new(directory, options.clone(), Arc::clone(&status), needed.clone())
         });
@@ -65,8 +65,8 @@ impl Archiver {
         })
     }
 
-    /// Starts the archiver's thread for an S3 bucket. `state` returns the store's newest published view, and whether the member
-    /// leads and that view has all entries of earlier leaders.
+    /// Starts the thread that archives to an S3 bucket. `state` returns the newest published view, and a flag that is true if
+    /// this member leads and the view includes all entries of earlier terms.
     pub fn start_uploading(
         settings: bucket::Settings,
         status: Arc<Status>,
@@ -82,7 +82,7 @@ impl Archiver {
             let mut ending = None;
             loop {
                 ending = ending.or(queue.records.is_ending().then(Instant::now));
-                // Read the store's view before draining the queue, so that the uploader has received every entry in the view.
+                // Get the view first: the entries taken from the queue afterwards then reach the view's applied index.
                 let ((view, leads), time) = (state(), Time::now());
                 let (seen, records) = (Seen { view, leads, time }, queue.take());
                 let (is_busy, begun) = (!records.is_empty(), Instant::now());
@@ -128,7 +128,7 @@ impl Work {
         let Some(mut writer) = self.open(writer) else { return };
         loop {
             let is_ending = self.queue.records.is_ending();
-            // Read the store's view before draining the queue, so that the writer has received every entry in the view.
+            // Get the view first: the entries taken from the queue afterwards then reach the view's applied index.
             let view = (self.view)();
             let time = Time::now();
             let records = self.queue.take();

@@ -46,7 +46,8 @@ pub struct Moment {
 /// A file of an archive, as its name describes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// The number of the history that the file belongs to, from 1. It increases when a member's history diverges.
+    /// The file's branch of history, from 1. A new one begins when the member's history differs from the archived one, for
+    /// example after its disk was restored to an older state.
     pub timeline: u64,
     pub kind: Kind,
     /// Index of a log file's first entry. For a base snapshot, the index of the last entry that it includes.
@@ -92,7 +93,7 @@ impl Piece {
 /// The point in the store's history that a restore must reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// The end of the archive.
+    /// The state after the newest archived entry.
     Newest,
     /// Restore the store as it was when it first reached this revision.
     Revision(Revision),
@@ -235,8 +236,8 @@ impl Catalogue {
         spans
     }
 
-    /// The files that restore `target`: a base snapshot, and the logs after it. `last` is the newest file that the member
-    /// recorded at shutdown, to detect that files are missing at the end.
+    /// The files that restore `target`: a base snapshot, and the logs after it. `last` is the archive's newest file as of the
+    /// member's shutdown: if the archive ends before it, files were lost.
     pub fn plan(
         &self,
         target: Target,
@@ -265,7 +266,8 @@ impl Catalogue {
                     revision,
                     spans: spans.iter().map(bounds).collect(),
                 })?;
-                // Choose a base snapshot of an earlier revision: one of `revision` may include a later compaction.
+                // Prefer a base snapshot from before `revision`. A compaction does not raise the revision, so a snapshot at
+                // `revision` may lack history that the store still had when it reached `revision`.
                 Ok(span.files_from(|base| base.revision < revision))
             }
             Target::Time(time) => {
@@ -283,8 +285,8 @@ impl Catalogue {
         }
     }
 
-    /// The newest timeline (branch of history) whose files enclose `revision`. Even if it lacks a file, an older timeline is no
-    /// substitute, because it has other data at that revision.
+    /// The newest timeline (branch of history) whose range of revisions includes `revision`, even if some of its files are
+    /// missing. An older timeline cannot replace it, because it has other data at that revision.
     fn timeline_of(&self, revision: Revision) -> Option<u64> {
         let mut timelines = self.0.chunk_by(|one, other| one.timeline == other.timeline);
         let found = timelines.rfind(|pieces| {
@@ -294,8 +296,8 @@ impl Catalogue {
         Some(found?.first()?.timeline)
     }
 
-    /// The archive files that are not needed to restore any moment of the last `retention`. Log files that reach the raft index
-    /// `current` are kept, because their base snapshot is still being written.
+    /// The archive files that are not needed to restore any moment of the last `retention`. `current` is the raft index of a base
+    /// snapshot that is still being written: log files that end at or after it are kept.
     pub fn expired(&self, now: Time, retention: Duration, current: Option<Index>) -> Vec<Piece> {
         let mut kept = self.clone();
         let retention = u64::try_from(retention.as_millis()).unwrap_or(u64::MAX);

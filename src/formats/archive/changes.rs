@@ -22,7 +22,7 @@ pub struct Window {
 }
 
 impl Window {
-    /// Whether the entries of `span` may have changes within the selected revisions and times.
+    /// Whether `span`, a gapless part of the archive, may have changes within the revisions and times that are to be listed.
     pub fn overlaps(&self, span: &Span) -> bool {
         let (begin, end) = (span.begin(), span.end());
         begin.revision < end.revision.min(*self.revisions.end())
@@ -30,7 +30,7 @@ impl Window {
             && !self.begins_after(end)
     }
 
-    /// Whether the selected revisions or times begin after `moment`.
+    /// Whether `moment` is before the first revision or the first time whose changes are to be listed.
     pub fn begins_after(&self, moment: Moment) -> bool {
         moment.revision < *self.revisions.start() || moment.time < *self.times.start()
     }

@@ -64,7 +64,7 @@ impl Directory {
             move |source| OpenError::Unusable(Error::io(action, path)(source), path.to_owned())
         };
         make_directory(path).map_err(unusable("make the archive directory"))?;
-        // Checked before the lock, so that another member's directory is rejected at once.
+        // Check the owner before locking, so that another member's directory is rejected without waiting for its lock.
         check_owner(path, owner)?;
         let lock = path.join(LOCK);
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(lock);

@@ -91,7 +91,7 @@ pub(super) const UNKNOWN: Revision = Revision(0);
 /// An applied raft entry, as the archive's log files store it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// The entry's index, with the revision and the time after it was applied.
+    /// The raft entry's index, and the store's revision and the clock time just after the entry was applied.
     pub moment: Moment,
     pub term: Term,
     /// The entry's requests, in the encoding of [`store::command`](urd_store::command).
@@ -138,7 +138,7 @@ pub(super) fn encode_head(
     head
 }
 
-/// Checks that a file's header matches its name, and returns the ids in the header. In a bucket, the member id is 0.
+/// Checks that an archive file's header matches the file's name. Returns its cluster id and member id (0 for files in S3).
 pub(super) fn decode_head(
     head: &[u8; HEAD_BYTES],
     piece: &Piece,

@@ -63,7 +63,7 @@ impl Draft {
         synced.map_err(Error::io("make durable", &self.path))
     }
 
-    /// Syncs the file, and renames it as `piece` describes. Returns `piece` and the file's length.
+    /// Syncs a complete archive file, and gives it its final name, `piece.name()`. Returns `piece` and the file's length.
     fn finish(mut self, directory: &Path, piece: Piece) -> Result<(Piece, u64), Error> {
         self.sync()?;
         let io = |action| Error::io(action, &self.path);

@@ -65,7 +65,8 @@ pub fn check_files(archive: &Source) -> Result<(), RestoreError> {
             checked => checked?,
         }
     }
-    // A base snapshot that is still being written is not missing. List the archive again before failing: it may have finished.
+    // A restore may be impossible only because a base snapshot is still being written, which is no error. The snapshot may also
+    // have been completed just now, so list the archive again before failing.
     match (plan(archive, Target::Newest), archive.directory()) {
         (Err(_), _) if pieces.is_empty() => Ok(()),
         (Err(_), Some(directory)) if output::has_base_draft(directory) => Ok(()),
@@ -170,7 +171,7 @@ impl<D: Disk> Restored<D> {
                 moment.revision
             ));
         }
-        // The restored state keeps the previous entry's time if the restore stopped before this entry changed the revision.
+        // Date the restored state by this entry, unless the target revision was reached before any of the entry's key changes.
         let time = if is_done && revision == before { self.moment.time } else { moment.time };
         self.moment = Moment { revision, time, ..*moment };
         Ok(is_done)

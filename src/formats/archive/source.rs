@@ -36,7 +36,8 @@ impl Source {
                 last: None,
             });
         }
-        // Read the name of the newest file before listing the archive, so that the listing has it even if the member stops now.
+        // A stopping member writes the name of its newest archive file to the file `last`. Read that before listing the
+        // directory: otherwise it could name a file that is newer than the listing, and so seems to be missing.
         let last = last::read(place);
         let catalogue = Catalogue::read(place).map_err(Error::io("read the archive", place))?;
         Ok(Self { backend: Backend::Directory(place.to_owned(), catalogue), last })

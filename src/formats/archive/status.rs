@@ -34,7 +34,7 @@ impl Status {
         self.covered.fetch_max(newest.time.0, Relaxed);
     }
 
-    /// Records that the archive is complete up to `time`, if it has the entry `applied`, the member's applied index at that time.
+    /// `applied` was the member's applied index at `time`. If that entry is archived, marks the archive as complete up to `time`.
     pub(super) fn compare(&self, applied: Index, time: Time) {
         if applied.0 <= self.index.load(Relaxed) {
             self.covered.fetch_max(time.0, Relaxed);

@@ -27,7 +27,7 @@ use super::source::read_file;
 use super::status::Status;
 use super::time::Time;
 
-/// Chunks of a base snapshot, 512 KiB each, that are written before the queue of entries is served again.
+/// Chunks of a base snapshot, 512 KiB each, that the archiver writes before it checks for new raft entries again.
 const CHUNKS_PER_STEP: usize = 8;
 
 pub(super) struct Writer {
@@ -93,15 +93,15 @@ impl Writer {
         let spans = self.directory.catalogue.spans();
         let mut spans = spans.iter().rev().take_while(|span| span.timeline() == self.timeline);
         let Some(newest) = spans.next() else { return Ok(()) };
-        // A crash may have left a base snapshot whose preceding entries were not archived. So if no log file follows the newest
-        // base, resume at the end of the archived history before it: the member's raft log still has the missing entries.
+        // If no log file follows the newest base snapshot, a crash may have kept the entries just before it from being archived.
+        // Resume before that gap, to fill it from the member's raft log.
         let span =
             if newest.end() == newest.begin() { spans.next().unwrap_or(newest) } else { newest };
         let path = &self.directory.path;
         let last = span.newest();
         let term = match last.kind {
             Kind::Log => LogReader::open(read_file(path, &last)?, &last)?.0.end.1,
-            // A base snapshot's file name has no term. Assume the highest, so that no entry up to it counts as a conflict.
+            // A base snapshot's file name has no term. `u64::MAX` means unknown, and turns off the check for diverging entries.
             Kind::Base => Term(u64::MAX),
         };
         let base = newest.newest_base();
@@ -119,8 +119,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Archives the entries that have arrived. `view` was published at `time`, before `records` were taken from the queue. So
-    /// each entry in the view is in the archive or in `records`.
+    /// Archives `records`, the newly applied entries. `view`, published at `time`, serves as a base snapshot if one is needed.
+    /// The caller must get `view` before it collects `records`, so that `view` has no entry that is still to arrive.
     pub(super) fn add_applied(
         &mut self,
         view: &View,
@@ -195,7 +195,8 @@ impl Writer {
         }
     }
 
-    /// Checks an entry that should already be archived against the archive's last one. A conflict begins a new timeline.
+    /// Checks an entry whose index is already archived. If its term or revision contradicts the last archived entry, begins a new
+    /// timeline (branch of history).
     fn compare(&mut self, record: &Record) {
         let (last, term) = self.last;
         let Moment { index, revision, .. } = record.moment;
@@ -207,7 +208,7 @@ impl Writer {
         }
     }
 
-    /// Begins a new timeline, because the member's history differs from the archive's.
+    /// Begins a new timeline (branch of history) in the archive, because the member's entries contradict the archived ones.
     fn diverge(&mut self) {
         tracing::warn!(
             archived = %self.last.0.index,
@@ -225,9 +226,9 @@ impl Writer {
         self.next = None;
     }
 
-    /// Starts the archive anew at `view`: begins a base snapshot, and expects the entry after it.
+    /// Begins a base snapshot of `view`, and continues archiving from the first entry after `view`.
     fn begin(&mut self, view: &View, time: Time, now: Instant) {
-        // Let a base snapshot in progress finish first. Otherwise none would be completed while entries come too fast to archive.
+        // Do not restart a base snapshot in progress: under a load that keeps causing gaps in the archive, none would finish.
         if view.applied() == Index(0) || self.base.is_some() {
             return;
         }
@@ -240,8 +241,8 @@ impl Writer {
         }
     }
 
-    /// Whether the logs since the newest base snapshot are large or old enough to write another one. Old files can be removed
-    /// only once a later base snapshot is older than the retention.
+    /// Whether to write a new base snapshot: the logs since the last one are large, or it is older than `--archive-retention`.
+    /// Age matters because old files can be removed only once a later base snapshot is itself older than the retention.
     fn is_base_due(&self, time: Time) -> bool {
         let (base, logs) = self.bytes;
         let pieces = self.directory.catalogue.pieces().iter();
@@ -295,7 +296,7 @@ impl Writer {
         self.bytes = (bytes, 0);
         self.retry = None;
         self.status.is_failing.store(false, Relaxed);
-        // If the archive got a gap while the base snapshot was written, later entries cannot be restored from that snapshot.
+        // `next` is `None` if entries were missed while this base snapshot was written. Later entries then need another base.
         self.has_base = self.next.is_some();
         let newest = self.directory.catalogue.spans().last().map(Span::end);
         self.status.complete(newest.unwrap_or(piece.end));
@@ -317,7 +318,7 @@ impl Writer {
         }
     }
 
-    /// Ends the archiving, and records the newest file that can be restored.
+    /// Ends the archiving. Stores the newest restorable file's name in the file `last`, so that a restore notices missing files.
     pub(super) fn close(self) {
         let Some(newest) = self.directory.catalogue.spans().last().map(Span::newest) else {
             return;

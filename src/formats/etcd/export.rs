@@ -93,7 +93,8 @@ impl Plan {
         Self { view, changes, buckets, next_bucket: 0, next_key: Vec::new() }
     }
 
-    /// Omits v2's keys, for a data directory that has them in a `.snap` file. etcd would not update a copy in the database.
+    /// Omits v2's keys from the exported database. For an etcd data directory, which has them in a `.snap` file: etcd updates
+    /// them only there, so a copy in the database would become stale.
     pub fn without_v2(mut self) -> Self {
         self.buckets.retain(|bucket| bucket.name != buckets::URD);
         self

@@ -43,8 +43,8 @@ pub struct RaftState {
     pub tail: Vec<Entry>,
 }
 
-/// Writes `directory` completely or not at all. The members of `view` are those of the new cluster, none of them a learner;
-/// `owner` is this member. `has_v2`: includes v2's keys, which an etcd 3.6 rejects.
+/// Atomically writes an etcd data directory for member `owner` of a new cluster. `view` has the data and that cluster's members,
+/// without learners. With `has_v2` the v2 keys are written too, which etcd 3.6 rejects.
 pub fn write(view: &View, owner: Owner, has_v2: bool, directory: &Path) -> Result<(), Error> {
     let raft = RaftState { owner, term: view.term().0, vote: 0, tail: Vec::new() };
     write_with(view, &raft, has_v2, directory)
@@ -120,7 +120,7 @@ fn database(view: &View, path: &Path) -> io::Result<()> {
     file.sync_all()
 }
 
-/// The members' nodes in v2's store, from which an etcd 3.4 reads them.
+/// The cluster's membership as nodes of etcd's v2 store, which is where etcd 3.4 reads it from.
 fn cluster(view: &View) -> Vec<Node> {
     let directory = |path: &str| {
         let key = path.trim_end_matches('/').to_owned();

@@ -119,7 +119,7 @@ fn decode<M: Message + Default>(message: &[u8]) -> Result<M, &'static str> {
     M::decode(message).map_err(|_| "not the message of this bucket")
 }
 
-/// Decodes a record of the bucket `key`. `None` for one with an empty user key, which `--bump-revision` leaves.
+/// Decodes a record of etcd's bucket `key`. `None` for the keyless placeholder that a restore with `--bump-revision` writes.
 pub fn change<'a>(key: &[u8], value: &'a [u8]) -> Result<Option<Change<'a>>, Error> {
     let refused = |reason| refused(buckets::KEY, key, reason);
     let at = ChangeKey::decode(key).ok_or_else(|| refused("not a revision"))?;

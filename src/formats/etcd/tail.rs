@@ -16,8 +16,8 @@ use urd_store::lease::LeaseChange;
 use super::import::request;
 use super::wal::message::{Entry, Position};
 
-/// Applies the entry at `position` to the store, and returns an entry of etcd with the same effect. `None` if there is no such
-/// entry, or if it would change users, members or v2's keys.
+/// Applies the entry at `position` to the store, and returns an entry of etcd with the same effect. `None` if that would take
+/// more than one request of etcd, or would change users, members or v2's keys.
 ///
 /// # Panics
 /// If the entry does not follow the store's last one.
@@ -50,7 +50,7 @@ pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Option
     if batch.origin().is_some_and(|origin| origin.v2_changes > 0) {
         return None;
     }
-    // With authentication, etcd's entry names root as its caller: the store has checked the real caller's permissions.
+    // With authentication, the translated entry runs as `root` in etcd: Urd's store has already checked the real caller.
     let auth = store.auth();
     let root = auth.is_enabled().then(|| Caller { user: "root".into(), revision: auth.revision() });
     let data = match &writes[..] {

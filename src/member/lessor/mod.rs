@@ -64,14 +64,14 @@ const TICK: Duration = Duration::from_millis(100);
 /// Pause before the lessor proposes again after a failed entry.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Whether the store has a checkpoint of a lease's remaining TTL, or will have one once the proposed entry is applied.
+/// Whether the store has a remaining TTL for a lease. One that is proposed and not applied yet counts, too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stored {
-    /// The lease has no checkpoint: a new leader gives it the whole TTL.
+    /// No remaining TTL is stored for the lease: a new leader gives it the whole TTL.
     Whole,
-    /// The lease has a checkpoint: a new leader gives it only the remaining TTL.
+    /// A remaining TTL is stored or proposed for the lease: a new leader gives it only that time.
     Part,
-    /// The lease has a checkpoint, and a proposed entry will clear it.
+    /// The lease was renewed, and an entry that clears its stored remaining TTL is proposed.
     Clearing,
 }
 
@@ -80,12 +80,13 @@ struct Timed {
     ttl: Duration,
     expires: Instant,
     stored: Stored,
-    /// The timer for the lease's expiry or next checkpoint. `None` if the lease has expired, or is held after a migration.
+    /// Fires when the lease expires, or its remaining TTL is due to be stored. `None` if the lease has expired, or was migrated
+    /// from an etcd that may still renew it.
     timer: Option<Timer>,
     is_held: bool,
 }
 
-/// The lessor's entry that is proposed and has no outcome yet.
+/// The leases that a proposal in flight revokes (`expired`), or whose stored remaining TTL it clears (`cleared`).
 #[derive(Debug)]
 struct UnderWay {
     cleared: Vec<LeaseId>,
@@ -102,9 +103,9 @@ pub(crate) struct Lessor<A> {
     leases: BTreeMap<LeaseId, Timed>,
     /// Expired leases, to be revoked.
     expired: VecDeque<LeaseId>,
-    /// Renewed leases whose stored checkpoint must be cleared, so that a new leader gives them their whole TTL.
+    /// Renewed leases whose stored remaining TTL must be cleared, so that a new leader gives them their whole TTL.
     clear: VecDeque<LeaseId>,
-    /// Leases to be checkpointed.
+    /// Leases whose remaining TTL is due to be written to the log.
     checkpoint: VecDeque<LeaseId>,
     /// For each lease, the senders of requests that wait until its TTL checkpoint is cleared, or until it is revoked.
     waiting: BTreeMap<LeaseId, Vec<A>>,
@@ -134,7 +135,7 @@ impl<A> Lessor<A> {
         }
     }
 
-    /// Whether the lessor is promoted, and so expires leases.
+    /// Whether this member leads and has started the timers that expire leases.
     pub(crate) fn leads(&self) -> bool {
         self.leads
     }
@@ -186,7 +187,7 @@ impl<A> Lessor<A> {
                 }
                 self.respond_to_waiting(id, Ok(None));
             }
-            // Mirroring began or ended, so any lease may have changed. Drop all timers: the next promotion rebuilds them.
+            // A migration began or ended, so any lease may have changed. Drop all timers: `promote` rebuilds them.
             LeaseChange::Replaced => self.demote(now),
             LeaseChange::Released { id } => self.release(id, now),
             LeaseChange::HoldEnded => {
@@ -209,7 +210,8 @@ impl<A> Lessor<A> {
         }
     }
 
-    /// Takes a lease request, after whose arrival leadership must have been confirmed. `take_responses` returns the response.
+    /// Renews a lease or reads its remaining TTL; `take_responses` returns the result. A quorum must have confirmed this member's
+    /// leadership since `request` arrived.
     pub(crate) fn ask(&mut self, now: Instant, sender: A, request: LeaseRequest) {
         let response = match request {
             _ if !self.leads => Err(Unavailable::NoLeader),
@@ -262,7 +264,7 @@ impl<A> Lessor<A> {
         self.responses.extend(waiting.map(|sender| (sender, response)));
     }
 
-    /// Sets a lease's timer to its expiry, or to its next checkpoint if that is earlier.
+    /// Sets a lease's timer to its expiry, or to the next write of its remaining TTL to the log if that is earlier.
     fn set_timer(&mut self, id: LeaseId, now: Instant) {
         let spread = Duration::from_secs((self.leases.len() / LEASE_CHECKPOINTS_PER_SECOND) as u64);
         let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.is_held) else { return };
@@ -275,7 +277,7 @@ impl<A> Lessor<A> {
         lease.timer = Some(self.wheel.insert(u64::try_from(tick).unwrap_or(u64::MAX), id));
     }
 
-    /// Queues the expiries and checkpoints that are due at `now`, up to a limit. Returns whether more timers are due.
+    /// Queues a bounded number of leases that are due to expire or to have their remaining TTL stored. True if more are due.
     pub(crate) fn advance(&mut self, now: Instant) -> bool {
         let tick = now.saturating_duration_since(self.origin).as_nanos() / TICK.as_nanos();
         let tick = u64::try_from(tick).unwrap_or(u64::MAX);
@@ -295,7 +297,7 @@ impl<A> Lessor<A> {
         more
     }
 
-    /// Checkpoints all leases, because this member is stopping.
+    /// Queues the remaining TTLs of all leases for writing to the log, because this member is stopping.
     pub(crate) fn checkpoint_all(&mut self) {
         self.checkpoint = self.leases.keys().copied().collect();
     }
@@ -383,7 +385,7 @@ impl<A> Lessor<A> {
         expired
     }
 
-    /// Records that the lessor's entry was applied, and responds to the renewals that waited for it.
+    /// Records that the batch from `Lessor::propose` was applied, and responds to the lease renewals that waited for it.
     pub(crate) fn applied(&mut self) {
         let Some(UnderWay { cleared, .. }) = self.under_way.take() else { return };
         for id in cleared {
@@ -397,12 +399,12 @@ impl<A> Lessor<A> {
         }
     }
 
-    /// Records that the lessor's entry was not proposed or is lost. Renewals that waited for it fail, and expiries are retried.
+    /// Records that the batch from `Lessor::propose` was refused or lost. Renewals that waited for it fail; expiries are retried.
     pub(crate) fn failed(&mut self, now: Instant, unavailable: Unavailable) {
         let Some(UnderWay { cleared, expired }) = self.under_way.take() else { return };
         self.propose_from = Some(now + RETRY);
         self.expired.extend(expired);
-        // Drop the queued lease checkpoints: the leases' timers will request them again.
+        // Drop the queued writes of remaining TTLs: each lease is queued again when its timer next fires.
         self.checkpoint.clear();
         for id in cleared {
             if let Some(lease) = self.leases.get_mut(&id)

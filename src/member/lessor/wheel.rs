@@ -14,7 +14,8 @@ const SLOT_BITS: u32 = 6;
 const SLOTS: u64 = 1 << SLOT_BITS;
 /// Levels of the timer wheel. With ticks of 100 ms, they reach 13,000 years ahead.
 const LEVELS: usize = 7;
-/// Head node of the circular list of timers whose slot was reached. The nodes before it are the heads of the slots' lists.
+/// Node index of the head of the list of timers to process now, because their slot's time has begun. Each lower index is the list
+/// head of one slot of the wheel.
 const REACHED: u32 = LEVELS as u32 * SLOTS as u32;
 
 /// Identifies a timer until it is due or removed.
@@ -34,7 +35,7 @@ struct Node<T> {
 #[derive(Debug)]
 pub(super) struct Wheel<T> {
     nodes: Slab<Node<T>>,
-    /// The current tick. Invariant: every timer with a deadline up to it is in the list `REACHED`.
+    /// The current tick. Invariant: all timers with a deadline up to it have left their slots for the work list `REACHED`.
     tick: u64,
 }
 
@@ -103,7 +104,7 @@ impl<T> Wheel<T> {
         let ring = match ahead.checked_ilog2() {
             None => REACHED,
             Some(log) => {
-                // A timer beyond the wheel's range is put into the farthest slot, and is linked again when that slot is reached.
+                // A timer beyond the wheel's range goes into the farthest slot, and is rescheduled when that slot's time begins.
                 let ahead = ahead.min((1 << (SLOT_BITS * LEVELS as u32)) - 1);
                 let level = ((log / SLOT_BITS) as usize).min(LEVELS - 1);
                 slot(level, (self.tick + ahead) >> (SLOT_BITS * level as u32))

@@ -54,7 +54,7 @@ impl ClusterChanges {
         }
     }
 
-    /// The first committed membership change whose commit index is not durable yet, and the log write that contains that index.
+    /// The index of the first membership change whose commit is still being written to the log, and the number of that write.
     pub(super) fn first_undurable(&self, durable: WriteNumber) -> Option<(Index, WriteNumber)> {
         let mut written =
             self.members.iter().filter_map(|(index, write)| Some((*index, (*write)?)));
@@ -67,7 +67,7 @@ impl ClusterChanges {
         self.members.front().is_none_or(|(change, write)| *change != index || is_durable(*write))
     }
 
-    /// Removes the first membership change, which was applied, and returns its index.
+    /// Stops tracking the oldest membership change, which the caller has applied. Returns its raft index.
     pub(super) fn pop_applied(&mut self) -> Option<Index> {
         self.members.pop_front().map(|(index, _)| index)
     }

@@ -51,8 +51,8 @@ use super::{conf_state, logging};
 
 /// Drives raft-rs, writes its entries to the log, and applies them to the store.
 ///
-/// Its methods order the steps of its parts. Callers query the parts through [`Driver::node`], [`Driver::writer`] and
-/// [`Driver::disks`]. `P` is the caller's data for a proposal, `R` for a read.
+/// Callers read raft's state through [`Driver::node`], the state of log writes through [`Driver::writer`], and the health of
+/// disks through [`Driver::disks`]. `P` is the caller's data for a proposal, `R` for a read.
 pub struct Driver<D: Disk, P, R> {
     node: Node,
     writer: LogWriter<D>,
@@ -109,7 +109,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Self::open_with_observer(options, log, recovered, store, None)
     }
 
-    /// Like [`Driver::open`], with an observer of applied entries. It first gets the entries in the log that it has missed.
+    /// Starts a member from its log and `store`. `observer` gets each applied entry, first those in the log that it lacks.
     pub fn open_with_observer(
         options: &Options,
         mut log: Log<D>,
@@ -121,8 +121,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let mut hard_state = replay::hard_state(&entries, recovered.hard_state.as_deref(), &store)?;
         let checkpoint = (store.applied().0, store.term().0);
         if !replay::follows(&entries, &store)? {
-            // The store is a snapshot that was installed just before a crash, and the log is older. So the log restarts after the
-            // snapshot, which the next log write makes durable.
+            // The member crashed just after it installed a snapshot, so its log is older than its store. Restart the log after
+            // the snapshot's index. The next log write makes that restart durable.
             log.restart(checkpoint.0);
         }
         let (entries, last) = (log.entries(), log.last_index());
@@ -183,8 +183,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(())
     }
 
-    /// Advances all timeouts by a tick. Returns proposals whose outcome stays unknown, and reads that need another read
-    /// index.
+    /// Advances all timeouts by a tick. Returns the proposals that have timed out with an unknown outcome, and the reads whose
+    /// read index request has timed out and must be repeated.
     pub fn tick(&mut self) -> (Vec<UnknownOutcome<P>>, Vec<R>) {
         if !self.node.has_stopped() && !self.node.must_not_campaign(self.applied()) {
             self.disks.tick(&mut self.node, &self.writer, &self.clock);
@@ -252,8 +252,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         output.messages
     }
 
-    /// Handles one `Ready` of raft-rs and applies committed entries. Returns `None` if there was nothing to do. `waiting` says
-    /// whether the thread or a task will wait for the log write in the output.
+    /// Handles one `Ready` of raft-rs and applies committed entries. Returns `None` if there was nothing to do. If the result has
+    /// a log write, `waiting` says whether that write will block the whole thread or only a task.
     pub fn advance(&mut self, waiting: Waiting) -> Result<Option<Output<P, R>>, Fatal> {
         let has_ready = !self.node.has_stopped() && self.node.raw.has_ready();
         let can_apply = || self.queue.has_turn() && self.has_entry_to_apply();
@@ -360,8 +360,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let (ready, messages) = self.writer.complete(completed);
         if let Some(ready) = ready.filter(|_| !self.node.has_stopped()) {
             self.node.raw.on_persist_ready(ready);
-            // Report the applied index now: after a snapshot is installed, no further `Ready` may come, and raft-rs is not ticked
-            // until it knows that index.
+            // Report the applied index to raft-rs now, since no `Ready` may follow the installation of a snapshot. `Driver::tick`
+            // does not tick raft-rs while its applied index lags the store's.
             self.node.report_applied(self.applied());
         }
         messages

@@ -122,10 +122,11 @@ pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, MalformedRecord> {
     Ok(HardState { term, vote, commit, ..HardState::default() })
 }
 
-/// Creates a log in a directory without one: `hard_state`, and the entries after `base`, each as two slices that are joined.
+/// Creates a raft log with `hard_state` and the entries from index `base + 1` on, in a directory that has no log. Each of
+/// `payloads` is one encoded entry, given as two slices to concatenate.
 ///
 /// # Errors
-/// The log's error.
+/// The log cannot be created or written.
 pub async fn write_log<D: Disk>(
     (disk, options): (D, urd_wal::Options),
     base: u64,

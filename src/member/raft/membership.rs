@@ -96,7 +96,7 @@ impl ReconfigCheck<'_> {
             }
         }
         let (voters, started) = self.count(None);
-        // The `+ 1` is the learner, which counts as a started voter.
+        // Started voters must be a quorum after the promotion. Each `+ 1` is the promoted learner, which counts as started.
         if self.strict && started + 1 < quorum(voters + 1) {
             return Err(Unavailable::NotEnoughStarted);
         }
@@ -110,7 +110,7 @@ impl ReconfigCheck<'_> {
         (counted().count(), counted().filter(|voter| is_started(voter)).count())
     }
 
-    /// The number of voters that have been connected for a while, including the leader.
+    /// The number of voters that have been connected to the leader for at least `HEALTH_INTERVAL`, including the leader itself.
     fn connected_voters(&self) -> usize {
         let is_connected = |id: MemberId| {
             let connected = self.peer(id).and_then(|peer| peer.connected);

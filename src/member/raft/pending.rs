@@ -45,7 +45,7 @@ impl ProposalId {
     }
 }
 
-/// The batch in the context of a [registered](super::Driver::register_change) membership change.
+/// The encoded request of a membership change, which follows the proposal id in the raft entry's `context`.
 pub(crate) fn change_batch(context: &Bytes) -> Option<Bytes> {
     (context.len() > ProposalId::BYTES).then(|| context.slice(ProposalId::BYTES..))
 }
@@ -68,7 +68,7 @@ struct Waiting<P> {
     /// The tick at which the proposal was made.
     tick: u64,
     term: u64,
-    /// Whether only the leader of `term` may append the proposal.
+    /// Whether only the leader of `term` may append the proposal. If that leader did not, it is safe to propose it again.
     is_bound: bool,
     proposal: P,
 }

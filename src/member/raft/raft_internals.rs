@@ -132,7 +132,7 @@ fn the_version_was_checked() {
     );
 }
 
-/// The driver applies committed entries without looking whether they are durable in this member's own log.
+/// Urd's driver applies committed entries unchecked, relying on raft-rs to return only those that are durable on this member.
 #[test]
 fn committed_entries_come_only_once_they_are_durable_here() {
     let mut leader = Member::leader();
@@ -148,7 +148,7 @@ fn committed_entries_come_only_once_they_are_durable_here() {
     assert_eq!(leader.next().committed.last().unwrap().index, last);
 }
 
-/// The driver replaces raft-rs' random timeout after each step and tick, so that a seed repeats a run.
+/// Urd's driver overwrites raft-rs' random election timeout after each step and tick, so that a seed reproduces a simulation.
 #[test]
 fn an_election_begins_after_the_timeout_that_was_set() {
     let mut member = Member::new(&[1, 2, 3], &[]);
@@ -206,7 +206,7 @@ fn a_campaign_after_a_snapshot_that_is_not_durable_panics() {
     member.node.campaign().ok();
 }
 
-/// `Node::wants_snapshot` predicts raft-rs' decision before the snapshot replaces the store's files, which cannot be undone.
+/// `Node::wants_snapshot` must predict whether raft-rs accepts a snapshot, since Urd first replaces the store's files for good.
 #[test]
 fn a_snapshot_is_installed_unless_this_member_has_its_entry_or_is_not_in_its_configuration() {
     let both = || conf(&[1, 2], &[]);
@@ -236,7 +236,8 @@ fn snapshot((index, term): (u64, u64), conf: ConfState) -> Message {
     message
 }
 
-/// The driver need not delay a snapshot for the write of the leader's vote: a follower's response shows that the vote is durable.
+/// Urd's driver sends snapshots without waiting until the leader's own vote is durable. That is safe: raft-rs sends one only
+/// after the follower has responded to a message of this term, and such messages do wait.
 #[test]
 fn a_snapshot_goes_only_to_a_follower_that_has_responded() {
     let mut leader = Member::leader();
@@ -263,7 +264,7 @@ fn a_read_index_is_dropped_silently_without_a_leader_that_has_committed_in_its_t
     assert!(!leader.node.has_ready());
 }
 
-/// Because of delayed responses, the driver never uses the context of a read index request twice.
+/// Urd's driver never reuses a read index context: raft-rs would take a late response to the old read as confirming the new one.
 #[test]
 fn a_delayed_response_confirms_a_later_read_with_the_same_context() {
     let mut leader = Member::leader();
@@ -276,7 +277,7 @@ fn a_delayed_response_confirms_a_later_read_with_the_same_context() {
     }
 }
 
-/// A removed member relies on the commit index in responses: it stays until the others know that its removal is committed.
+/// A removed member runs until the others know that its removal is committed. It learns that from their responses' commit index.
 #[test]
 fn a_response_tells_the_leader_what_its_sender_knows_to_be_committed() {
     let mut follower = Member::new(&[1, 2], &[]);
@@ -288,7 +289,7 @@ fn a_response_tells_the_leader_what_its_sender_knows_to_be_committed() {
     assert_eq!(leader.progress(2).committed_index, 2);
 }
 
-/// While the disk stalls, the driver calls `ping` instead of `tick`, so that the leader does not step down.
+/// While its disk stalls, a leader calls raft-rs' `ping` instead of `tick`, so that it sends heartbeats and does not step down.
 #[test]
 fn a_ping_sends_heartbeats_without_a_check_of_the_quorum() {
     let mut leader = Member::leader();
@@ -304,7 +305,7 @@ fn a_ping_sends_heartbeats_without_a_check_of_the_quorum() {
     assert_ne!(leader.node.raft.state, StateRole::Leader);
 }
 
-/// A removed leader keeps itself in raft-rs' configuration until it leaves: outside of it, it could not propose.
+/// A removed leader stays in its own raft-rs configuration until it leaves, because raft-rs would otherwise drop its proposals.
 #[test]
 fn a_leader_outside_of_its_configuration_takes_no_proposals() {
     let mut leader = Member::leader();
@@ -318,7 +319,7 @@ fn a_leader_outside_of_its_configuration_takes_no_proposals() {
     assert_eq!(leader.node.propose(Vec::new(), Vec::new()), Err(raft::Error::ProposalDropped));
 }
 
-/// `RawNode::propose` takes a `Vec`, so the driver steps a proposal as a message, whose data the log then shares.
+/// Urd's driver proposes by passing a `MsgPropose` to `step`. `RawNode::propose` takes a `Vec`, which would copy the data.
 #[test]
 fn a_proposal_that_is_stepped_is_not_copied() {
     let mut leader = Member::leader();
@@ -330,7 +331,7 @@ fn a_proposal_that_is_stepped_is_not_copied() {
     assert_eq!(leader.node.ready().entries()[0].data.as_ptr(), data.as_ptr());
 }
 
-/// `message::decode` refuses messages and entries of term 0 before raft-rs gets them.
+/// raft-rs accepts messages of term 0, and gives missing entries that term. So `message::decode` must refuse term 0 from peers.
 #[test]
 fn messages_of_term_0_and_missing_entries_pass_for_good_ones() {
     let mut member = Member::new(&[1, 2], &[]);

@@ -17,7 +17,7 @@ use urd_base::ids::{Index, MemberId};
 pub(super) struct ReadIndex<R> {
     member: MemberId,
     start_id: u64,
-    /// The commit index at this member's start. A lower read index shows that the leader is of another cluster.
+    /// The commit index at this member's start. It never decreases in a cluster, so a lower read index is another cluster's.
     floor: Index,
     last_sequence: u64,
     /// Unconfirmed read index requests, oldest first.

@@ -21,13 +21,13 @@ use super::pending::ProposalId;
 
 /// Bytes of the log that a replay reads at once.
 const REPLAY_BYTES: usize = 4 << 20;
-/// Bytes of entries whose pages a replay prefetches together. For small puts, these pages take about 20 MB.
+/// Bytes of log entries for which a replay prefetches the store's pages at once: about 20 MB of pages if all are small puts.
 const LOT_BYTES: usize = 512 << 10;
 
-/// Whether the log continues the store: it contains the store's last entry, or ends with it.
+/// Whether the log continues the store: it contains the store's last applied entry, or ends with it.
 ///
-/// The answer is no after the store was replaced by a snapshot, until the log restarts after it. The log's entries are then
-/// older than the snapshot, or of another history.
+/// False between installing a snapshot and restarting the log after the snapshot's index. The log's entries are then older than
+/// the snapshot, or conflict with it.
 ///
 /// # Errors
 /// The log cannot be read.
@@ -44,9 +44,9 @@ pub fn follows<D: ReadDisk>(entries: &Entries<'_, D>, store: &Store) -> Result<b
     Ok(entries.last() >= applied)
 }
 
-/// Decodes the hard state and adjusts it to the store, which can be ahead of it.
+/// Decodes the log's hard state, and raises its commit index and term to those of the store's last applied entry.
 ///
-/// If the store has a later term, this member has not voted in that term: a vote is durable before it is sent.
+/// A raised term has no vote: votes are durable before they are sent, so the log would have any vote in that term.
 ///
 /// # Errors
 /// The hard state is malformed, or log, hard state and store do not belong together.
@@ -59,7 +59,7 @@ pub fn hard_state<D: ReadDisk>(
     let (first, last) = (entries.first(), entries.last());
     let gap = |what, found| Fatal::Gap { first, last, what, found };
     let applied = store.applied().0;
-    // Entries are missing if a used store has a log without a hard state, or if there is a gap between store and log.
+    // Part of the log is lost if it has no hard state although the store has applied entries, or begins after the next to apply.
     let is_missing = recorded.is_none() && applied > FIRST_INDEX.0;
     if is_missing || (last > 0 && first > applied + 1) {
         return Err(gap("the last applied entry", applied));
@@ -105,8 +105,8 @@ pub fn replay_all<D: ReadDisk>(
 
 /// Calls `take` for each log entry that `store` has not applied yet, up to index `last`.
 ///
-/// While `take` gets one group of entries, another thread prefetches the store's pages for the next group. The kernel reads no
-/// other pages ahead meanwhile: if the files are larger than the memory, they would push out those that are needed.
+/// While `take` gets one group of entries, another thread prefetches the store's pages for the next group. The kernel's
+/// readahead is off meanwhile: if the store is larger than the memory, it would evict the prefetched pages.
 pub(super) fn replay<D: ReadDisk>(
     entries: &Entries<'_, D>,
     last: u64,
@@ -211,8 +211,8 @@ pub(super) fn observe_applied<D: ReadDisk>(
 
 /// Decodes the requests of an entry.
 ///
-/// A membership change is the only request of an `EntryConfChangeV2`. The entry's data is raft's, and its context contains
-/// our batch after the [`ProposalId`].
+/// A membership change is the only request of an `EntryConfChangeV2`. Such an entry's `data` has the change for raft-rs, so
+/// Urd's request is in its `context`, after the [`ProposalId`].
 ///
 /// # Errors
 /// The batch is invalid, or does not match the kind of the entry.

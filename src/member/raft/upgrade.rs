@@ -36,17 +36,18 @@ impl Upgrade {
         members: &Members,
         highest: impl Fn(MemberId) -> Option<Version>,
     ) -> Option<Version> {
-        // Raising the cluster version may lock out voters that never started, so the connected voters alone must be a quorum.
+        // Require a quorum of connected voters: one that has never started may come with a release too old for the new cluster
+        // version, and be refused.
         let voters = members.conf().0;
         let has_quorum =
             2 * voters.iter().filter(|id| highest(**id).is_some()).count() > voters.len();
         let all = members.iter().map(|member| {
-            // A voter without client URLs has never started, and counts as `PREVIOUS_RELEASE`. This is for new clusters, which
-            // have no learners: an unconnected learner prevents the upgrade.
+            // Assume `PREVIOUS_RELEASE` for a voter that has never started (it has no client URLs), so that a new cluster need
+            // not wait for it. New clusters have no learners, so an unconnected learner still prevents the upgrade.
             let is_new = has_quorum && !member.is_learner && member.client_ur_ls.is_empty();
             highest(MemberId(member.id)).or(is_new.then_some(PREVIOUS_RELEASE))
         });
-        // `None` is less than any version, so one member that is down prevents an upgrade.
+        // The highest version that all members understand. A member that is down gives `None`, which prevents an upgrade.
         let all = all.min().flatten();
         let higher = all.filter(|all| *all > members.version() && all.has(Feature::ClusterVersion));
         match (higher, self.seen) {

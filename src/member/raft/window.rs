@@ -19,7 +19,7 @@ pub(super) struct Window {
     /// Bytes of data in `entries`.
     bytes: usize,
     initial: RaftState,
-    /// The newest published view, which a follower gets as a snapshot if it needs entries from before the window.
+    /// Index, term and members of the snapshot for followers that need entries from before the window: the newest published view.
     snapshot: SnapshotMetadata,
 }
 

@@ -11,14 +11,14 @@ pub struct Files<D> {
     pub log_options: urd_wal::Options,
     /// A position up to which the log is known to have been durable. A log that ends before it has lost writes.
     pub known_end: Position,
-    /// The index after which the member's log first began: 1 for a founding member, 0 for one that joined later.
+    /// The index before the member's first log entry: 1 for a founding member, whose store starts there, 0 for one that joined.
     pub first: Index,
 }
 
 /// Why an attempt at a repair has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Setback {
-    /// Describes the damage, and the data that no other member has provided. A later attempt may get them.
+    /// No other member has provided the data that the repair needs; a retry may get them. The text names the damage and the data.
     #[error("{0}")]
     Lacks(String),
     /// The disk is full, or refuses an operation.

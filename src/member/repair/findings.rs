@@ -19,7 +19,7 @@ pub(super) struct Findings {
     /// Index and term of the store's last entry, or a description of the store's damage.
     pub(super) store: Result<Stamp, String>,
     pub(super) log: LogState,
-    /// The revision of a damaged record of which no other member has sent a copy.
+    /// The revision of a damaged record in the store's history, if no peer has sent an intact copy of it.
     pub(super) lost_revision: Option<u64>,
 }
 
@@ -54,11 +54,12 @@ impl LogState {
         }
     }
 
-    /// The snapshots to request from peers for a repair, cheapest first. The leader's is preferred: it keeps the later entries.
+    /// The kinds of snapshot to request for a repair, cheapest first. The leader is asked before followers, because only it
+    /// retains the entries that this member needs after the snapshot.
     pub(super) fn snapshots(&self) -> Vec<Wanted> {
         let of = |floor| [true, false].map(|of_leader| Wanted::Snapshot { floor, of_leader });
-        // A damaged log may need a fresh snapshot as the last resort: its intact end may be uncommitted and begin after the end
-        // of all other logs, so that no ordinary snapshot connects to it.
+        // As the last resort for a damaged log, ask the leader to commit a new entry and then send a snapshot. If the entries
+        // that survived here were never committed, no peer may have a snapshot that reaches up to them.
         let fresh = (!matches!(self, Self::Sound { .. })).then_some(Wanted::FreshSnapshot);
         self.floor().into_iter().flat_map(of).chain(fresh).collect()
     }
@@ -158,7 +159,7 @@ async fn examine_store<D: Disk>(disk: &D) -> Result<Result<Store, String>, Setba
     })
 }
 
-/// Checks that the log is intact and fits the store. Returns the index before its first entry, or describes the damage.
+/// Checks that the raft log is intact and continues the store. Returns the index before its first entry, or describes the damage.
 async fn examine_log<D: Disk>(
     files: &Files<D>,
     store: Option<&Store>,
@@ -183,7 +184,7 @@ async fn examine_log<D: Disk>(
                 .map(drop)
                 .map_err(|it| it.to_string())
         }
-        // The store is damaged and the log has no hard state, so the log was lost: a term is written before the first checkpoint.
+        // A checkpoint, even a damaged one, proves that the log once had a hard state. So a log without one was lost.
         None if log.hard_state().is_none() => Err("the log is missing".to_owned()),
         _ if log.checked().segments == 0 => Err("the log is missing".to_owned()),
         _ => Ok(()),

@@ -34,27 +34,28 @@ impl Tail {
         term_of(self.entries.front()?)
     }
 
-    /// The lowest snapshot index for which it is certain whether the damaged log's intact tail continues the snapshot. It is
-    /// `base + 1` if the entry at `base` is not known to be committed, since another leader may have replaced that entry.
+    /// The lowest index that a snapshot needs to be used with the damaged log's intact tail. That is the index just before the
+    /// tail if it is known to be committed. Otherwise it is the tail's first index, as the entry before may be replaced.
     pub(super) fn floor(&self) -> Index {
         let is_certain = self.entries.is_empty() || self.hard_state.commit >= self.base;
         Index(self.base + u64::from(!is_certain))
     }
 
     pub(super) fn follows(&self, store: Stamp) -> bool {
-        // The tail also continues a store that ends just before it, if both entries have the same term: one leader appended them.
+        // A store that ends just before the log's intact tail fits too, if the store's last entry and the tail's first have the
+        // same term: one leader appended both.
         store.index >= self.floor()
             || store.index.0 == self.base && self.first_term() == Some(store.term)
     }
 
-    /// The request for the entry before the log's intact end, while there is still a gap to the store's last entry.
+    /// The request to peers for the entry just before the damaged log's intact tail. `None` once the tail connects to the store.
     pub(super) fn wanted(&self, store: Stamp) -> Option<Wanted> {
         let term = self.first_term().filter(|_| !self.follows(store))?;
         Some(Wanted::EntryBefore { index: Index(self.base + 1), term })
     }
 
-    /// Extends the log's intact tail backwards by one encoded entry. Returns false, and changes nothing, if the entry's term is
-    /// unreadable or higher than its successor's, or if the tail already begins at index 1.
+    /// Prepends an encoded entry to the damaged log's intact tail. Returns false, and changes nothing, if the entry's term is
+    /// unreadable or higher than the next entry's, or if the tail already begins at index 1.
     pub(super) fn prepend(&mut self, payload: Bytes) -> bool {
         let is_valid =
             self.base > 0 && term_of(&payload).is_some_and(|it| Some(it) <= self.first_term());

@@ -47,14 +47,14 @@ use urd_store::storage;
 
 use super::snapshots::Arrived;
 
-/// The server implements this to give a repair access to the other members, and to the record of the log's end.
+/// The server's services to a repair: requests to other members, and removal of the stored position of the raft log's end.
 pub trait Surroundings {
     type Disk: Disk;
 
     /// The ids of the cluster's other members, which the repair may ask for data.
     fn peers(&self) -> Vec<MemberId>;
-    /// Whether the other members may still be electing a leader, for instance to replace this one. The repair waits meanwhile:
-    /// only a leader keeps the entries after a snapshot that it sends, and without them a second snapshot is needed.
+    /// Whether the repair should still wait for the other members to elect a leader. A leader's snapshot is preferred: a
+    /// follower's may be outdated on arrival, since the entries after it are not retained during the transfer.
     fn expects_leader(&self) -> bool;
     /// Asks `peer` for `wanted`. `None` if the peer does not have it, or does not respond.
     fn request(&self, peer: MemberId, wanted: Wanted) -> impl Future<Output = Option<Bytes>>;
@@ -106,7 +106,7 @@ impl<D: Disk> Repair<D> {
         let applied = self.findings.store.as_ref().ok().filter(|_| !self.needs_snapshot());
         let Some(&stamp) = applied else { return Err(Setback::Lacks(self.findings.lacks())) };
         if let Some(tail) = self.findings.log.replacement(stamp) {
-            // Mark the data as untrusted before the log is rewritten: a crash meanwhile would leave a partial log.
+            // A crash while the log is rewritten leaves it incomplete. This marker file makes the next start fetch a snapshot.
             Marker::Replace.set(&self.files.store).await?;
             urd_wal::salvage::remove(&self.files.log).await.map_err(disk)?;
             around.forget_log_end().map_err(Setback::Disk)?;

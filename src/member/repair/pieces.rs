@@ -18,7 +18,8 @@ pub enum Wanted {
     EntryBefore { index: Index, term: Term },
     /// Requests a snapshot at index `floor` or later; with `of_leader`, only from the leader. The response is an [`Offer`].
     Snapshot { floor: Index, of_leader: bool },
-    /// A snapshot with an entry that the leader appends now, after the requester has lost its data. The response is an [`Offer`].
+    /// Asks the leader to append an empty entry and send a snapshot that includes it. The snapshot then has all committed entries
+    /// that the requester may have lost. The response is an [`Offer`].
     FreshSnapshot,
 }
 
@@ -94,7 +95,8 @@ pub(super) fn entry_before(
     term: Term,
 ) -> Option<Bytes> {
     let before = get(index.0.checked_sub(1)?)?;
-    // `before` matches the requester's log if it, or the entry after it, has `term`: a leader never replaces its own entries.
+    // The requester's entry at `index` came from the leader of `term`. If this log's entry at `index - 1` or `index` has that
+    // term too, both logs match that leader's up to `index - 1` (raft's Log Matching property).
     let is_of_term = |payload: &[u8]| term_of(payload) == Some(term);
     (is_of_term(&before) || get(index.0).is_some_and(|it| is_of_term(&it))).then_some(before)
 }

@@ -10,12 +10,12 @@ use super::pieces::{Offer, Wanted, entry_before};
 use crate::waiters::MemberDriver;
 use crate::world::World;
 
-/// Snapshots that were promised to members under repair and are not sent yet: at most one for each member.
+/// Accepted snapshot requests of members under repair, until the snapshots are sent. At most one for each member.
 #[derive(Default)]
 pub(crate) struct Orders(BTreeMap<MemberId, Offer>);
 
 impl Orders {
-    /// Answers the request of `to`, a member under repair, for a key change, a log entry or a snapshot. `None` if unavailable.
+    /// Serves `to`, a member under repair, with a history record, a log entry, or the offer of a snapshot. `None` if unavailable.
     pub(crate) fn serve<D: Disk>(
         &mut self,
         driver: &mut MemberDriver<D>,
@@ -40,7 +40,7 @@ impl Orders {
         Some(offer.encode())
     }
 
-    /// Sends each snapshot promised to a member under repair, once this member's published view has reached the promised index.
+    /// Sends the snapshots that members under repair have requested, each once the raft index offered for it is published here.
     pub(crate) fn send<W: World>(&mut self, world: &W, driver: &mut MemberDriver<W::Disk>) {
         let (applied, term) = (driver.published().applied(), driver.node().term());
         let is_over = |_: &MemberId, it: &mut Offer| it.index <= applied || it.term != term;

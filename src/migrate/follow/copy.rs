@@ -24,7 +24,7 @@ use super::{Follower, Interruption, Member, Proposals};
 const FILE: &str = "etcd-snapshot.part";
 /// Approximate number of copied changes that one raft entry deletes when the copy starts again.
 const CLEARED_PER_ENTRY: usize = 10_000;
-/// Bytes that a scan of the history charges to its budget for each change, besides the change's own size.
+/// Fixed cost of one change in the byte budget of `for_each_change`. Converts a number of changes into such a budget.
 const CHANGE_COST_BYTES: usize = 256;
 const LEASES_PER_ENTRY: usize = 10_000;
 
@@ -81,7 +81,8 @@ impl<M: Member> Follower<M> {
     pub(super) async fn copy(&self, download: &Download) -> Result<(), Interruption> {
         let (begun, database) = (Instant::now(), &download.database);
         let position = restore::position(database, 0)?;
-        // Take the compacted revision from etcd's metadata (-1: none), since older changes may still be in the database.
+        // Use the compacted revision that etcd has recorded (-1: none). The snapshot's oldest change does not show it, since
+        // changes from before a compaction may remain.
         let compacted = position.compacted.map_or(-1, |revision| revision.0);
         let snapshot = Snapshot { revision: position.revision.0, compacted };
         tracing::info!(

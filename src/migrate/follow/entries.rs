@@ -26,7 +26,7 @@ pub struct Entries {
     source_revision: i64,
     changes: Vec<Change>,
     bytes: usize,
-    /// Number and bytes of the buffered changes that belong to complete revisions, which are all but the newest.
+    /// Number and bytes of the buffered key changes, without those of the newest revision, which may be incomplete.
     whole: (usize, usize),
     /// Number of raft entries made so far for a revision that is being split.
     part: u32,
@@ -34,7 +34,7 @@ pub struct Entries {
 }
 
 impl Entries {
-    /// Collects the changes of revisions after `after`.
+    /// Creates an empty buffer that groups etcd's key changes after revision `after` into raft entries.
     pub fn new(after: i64) -> Self {
         Self { after, last: after, source_revision: after, ..Self::default() }
     }
@@ -84,7 +84,7 @@ impl Entries {
         }
     }
 
-    /// Flushes the buffered key changes into a raft entry. All changes of their newest revision must have been added.
+    /// Flushes the buffered key changes into a raft entry. Call it only between two revisions.
     pub fn end(&mut self) {
         if !self.changes.is_empty() || self.part > 0 {
             self.make(false);

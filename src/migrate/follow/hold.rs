@@ -14,14 +14,14 @@ use urd_store::mirror::{Release, Step};
 use super::{Follower, Interruption, LOOK_INTERVAL, Member};
 use crate::migrate::watchers;
 
-/// Time between two searches for leases that may have expired.
+/// Shortest pause between two checks whether the leases copied from etcd have expired there.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The interval between searches for expired leases grows by a second per this many held leases.
+/// The pause between two checks for leases that have expired at etcd grows by one second for this many leases still to check.
 const LEASES_PER_SECOND: u32 = 10_000;
 /// Remaining TTLs from etcd are capped at this time: a member of etcd that has just lost leadership reports centuries.
 const REMAINING_MAX: Duration = Duration::from_secs(60);
 const LEASES_PER_ENTRY: usize = 1024;
-/// Time between two counts of etcd's watchers.
+/// Interval at which the leader counts the watchers that are still connected to etcd after a migration, to warn of them.
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 /// Shortest time between two equal warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -55,7 +55,7 @@ impl<M: Member> Follower<M> {
             let (held, now) = (due.len(), Instant::now());
             self.member.record_held(held);
             if held == 0 {
-                // All leases are released and no new one is ever held, so wait until the caller drops this future.
+                // No lease waits for its expiry at etcd any more, and none will again. Idle until the caller drops this future.
                 return std::future::pending().await;
             }
             due.retain(|id| expiries.get(id).is_none_or(|expiry| *expiry <= now));
@@ -77,7 +77,7 @@ impl<M: Member> Follower<M> {
         }
     }
 
-    /// Releases those of `ids` that have expired at etcd, and records when the others may expire.
+    /// Lets the leases in `ids` expire in this cluster if they have expired at etcd. Records the others' earliest expiry.
     async fn release_expired(
         &self,
         ids: &[i64],
@@ -95,7 +95,7 @@ impl<M: Member> Follower<M> {
                 Err(_) => leases.push(id),
             }
         }
-        // Release nothing if etcd's term has changed: the TTLs may come from a former leader that has missed renewals.
+        // Let no lease expire if etcd's term has changed: the TTLs may come from a former leader that has missed renewals.
         if leases.is_empty() || self.term_of_etcd().await? != term {
             return Ok(());
         }
@@ -124,7 +124,7 @@ impl<M: Member> Follower<M> {
     }
 }
 
-/// Whether the next warning is due. If so, moves `next` one interval ahead.
+/// Rate-limits a warning: true if the time `next` has come. In that case, sets `next` to `WARNING_INTERVAL` from now.
 fn is_due(next: &mut Instant) -> bool {
     let is_due = *next <= Instant::now();
     if is_due {

@@ -63,7 +63,7 @@ pub trait Member: Send + Sync + 'static {
     /// Reports that this cluster has all changes that etcd had at `time`.
     fn record_caught_up(&self, time: SystemTime);
 
-    /// Reports how many leases are kept from expiring because etcd may renew them. 0 when this member stops leading.
+    /// Reports how many migrated leases may not expire yet, since clients can renew them at etcd. 0 when leadership is lost.
     fn record_held(&self, leases: usize);
 
     /// Reports how many watchers etcd still has after the migration switched to this cluster. 0 when this member stops leading.
@@ -81,7 +81,7 @@ enum Interruption {
     Ended,
     #[error("the migration has entered another phase")]
     Phase,
-    /// Changes are missing, so the copy starts again from a new snapshot of etcd.
+    /// A compaction at etcd has removed changes that were not copied yet, so the migration restarts from a new snapshot.
     #[error("etcd has compacted revisions that are not copied yet")]
     Compacted,
     #[error("etcd: {}", .0.message())]
@@ -105,8 +105,8 @@ enum Interruption {
     File { path: PathBuf, error: std::io::Error },
 }
 
-/// Copies from etcd until the migration has ended and no lease is held back for etcd any more, or until the member stops.
-/// `directory` takes a temporary snapshot of etcd.
+/// Copies from etcd until the migration has ended, then lets each migrated lease expire once it has expired at etcd. Returns
+/// early if the member stops. etcd's snapshot is downloaded to a temporary file in `directory`.
 pub async fn run(member: impl Member, client: Client, directory: PathBuf) {
     let follower = Follower {
         member,
@@ -250,7 +250,7 @@ impl<'a, M: Member> Proposals<'a, M> {
         self.under_way.is_empty()
     }
 
-    /// Proposes `step`, when fewer than [`UNDER_WAY_MAX`] others are in progress.
+    /// Proposes a step of the migration to raft. First waits until fewer than [`UNDER_WAY_MAX`] steps are pending.
     async fn add(&mut self, mut step: Step) -> Result<(), Interruption> {
         if !self.member.leads() {
             return Err(Interruption::NotLeading);

@@ -24,16 +24,16 @@ use urd_store::mirror::{Compaction, Lease, Leases, Phase, Settled, Step};
 
 use super::{Endless, Follower, Interruption, LOOK_INTERVAL, Member};
 
-/// Shortest time between two comparisons of compactions, leases and users with etcd's.
+/// Shortest interval at which a migration polls the source etcd for changed compactions, leases and users.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between comparisons with etcd grows by a second per this many leases, since listing them loads etcd.
 const LEASES_PER_SECOND: usize = 10_000;
 /// The watch that copies etcd's changes counts as broken if it delivers nothing for this long while etcd has newer revisions.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Largest etcd 3.4 database that is downloaded again at the end of a migration, to copy changed passwords. Only a snapshot shows
-/// them, and etcd's writes are stopped during the download.
+/// Size limit for downloading a second snapshot of etcd 3.4 at the end of a migration, while etcd's writes are stopped. It is the
+/// only way to find changed passwords in that version. With a larger database, passwords are not compared.
 const PASSWORDS_DB_BYTES_MAX: i64 = 64 << 20;
-/// Number of copied leases whose TTLs one comparison with etcd checks: `[a regular comparison, the migration's last one]`.
+/// How many copied leases have their TTL checked against etcd's: `[in each periodic poll, in the migration's final poll]`.
 const TTLS_COMPARED: [usize; 2] = [64, 512];
 const LEASES_PER_ENTRY: usize = 10_000;
 
@@ -44,7 +44,7 @@ impl<M: Member> Follower<M> {
         let mut due = Instant::now();
         // The last copied revision, and the time of the last progress, to detect a watch that has gone silent.
         let mut progress = (0, Instant::now());
-        // Revisions, each with a time at which it was etcd's newest. Once one is copied, the copy is current as of its time.
+        // Samples of (etcd's newest revision, time). Once a sample's revision is copied, report "caught up as of" its time.
         let mut awaited: VecDeque<(i64, SystemTime)> = VecDeque::new();
         loop {
             let (phase, copied) = self.phase()?;
@@ -74,7 +74,7 @@ impl<M: Member> Follower<M> {
             let leases = ttls(&self.member.view()).len();
             let more = u64::try_from(leases / LEASES_PER_SECOND).unwrap_or(u64::MAX);
             due = Instant::now() + INTERVAL + Duration::from_secs(more);
-            // This comparison is not final if the switch from etcd to this cluster was begun anew while it ran.
+            // Declare the copy complete only if the same attempt to switch from etcd to this cluster lasted throughout.
             let is_same = is_last && self.unsettled_switch() == switch;
             if is_same && has_all_leases && copied >= newest {
                 self.propose_all([Step::Settled(Settled {})]).await?;
@@ -96,7 +96,7 @@ impl<M: Member> Follower<M> {
             return Ok(());
         }
         if !self.is_readable(readable).await? {
-            // etcd has compacted past the last copied revision. Leave that to the watch, which catches up or restarts the copy.
+            // etcd has compacted past the last copied revision. The task that watches etcd catches up or restarts the copy.
             return Ok(());
         }
         while readable - gone > 1 {
@@ -123,13 +123,13 @@ impl<M: Member> Follower<M> {
         let after = (Bound::Excluded(self.checked_lease.get()), Bound::Unbounded);
         let mut in_turn = known.range(after).map(|(&id, _)| id);
         checked.extend(in_turn.by_ref().take(TTLS_COMPARED[usize::from(is_last)]));
-        // After the last lease, the next comparison begins with the first one again.
+        // Remember the lease id at which the next poll of etcd continues to check TTLs. After the highest id, wrap around.
         let next = in_turn.next();
         self.checked_lease.set(next.map_or(i64::MIN, |next| next - 1));
         let found = self.client.lease_times(checked.iter().copied().collect()).await?;
         let (mut set, mut gone) = (Vec::new(), Vec::new());
         for (id, times) in checked.into_iter().zip(found) {
-            // Test the granted TTL, not the remaining one: etcd cannot revoke an expired lease while its writes are stopped.
+            // A lease exists at etcd if it has a granted TTL, even with no time left: with writes stopped, etcd cannot revoke it.
             match Some(times.granted_ttl).filter(|ttl| *ttl > 0) {
                 Some(ttl) if known.get(&id) != Some(&ttl) => {
                     set.push(Lease { id, ttl, remaining: 0 });
@@ -171,7 +171,7 @@ impl<M: Member> Follower<M> {
         self.copy_users(&snapshot.database).await
     }
 
-    /// Whether there are users, and etcd's database is small enough to download for their passwords while writes are stopped.
+    /// Whether to download etcd's snapshot to compare password hashes: only if there are users and etcd's database is small.
     async fn can_compare_passwords(&self, view: &View) -> Result<bool, Interruption> {
         if view.auth().users().next().is_none() {
             return Ok(false);

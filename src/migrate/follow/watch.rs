@@ -25,7 +25,7 @@ const ALL_KEYS: &[u8] = &[0];
 const GATHERED_BYTES: usize = 1 << 20;
 
 impl<M: Member> Follower<M> {
-    /// Copies etcd's changes until an interruption.
+    /// Keeps copying etcd's changes into this cluster. Returns only with the reason why it cannot continue.
     pub(super) async fn copy_until_interrupted(&self) -> Endless {
         or(self.copy_changes(), self.copy_rest()).await
     }
@@ -222,7 +222,7 @@ impl Gathering {
     fn entries(&mut self) -> impl Iterator<Item = Changes> {
         self.entries.end();
         (self.proposed, self.bytes) = (self.last.0, 0);
-        // If etcd has newer revisions the watch lags, so its next changes must be checked against compactions.
+        // If etcd has newer revisions than the watch has delivered, a compaction there may remove changes before they are sent.
         self.may_lack_changes = self.source > self.last.0;
         std::iter::from_fn(|| self.entries.next())
     }

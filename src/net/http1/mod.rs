@@ -195,8 +195,8 @@ async fn whole(
     memory: &Arc<Memory>,
 ) -> Result<Request<Bytes>, Response<Bytes>> {
     let (parts, mut body) = request.into_parts();
-    // The request body so far; `None` once memory pressure refuses it. The rest is still read, or a client that is still sending
-    // would miss the error response.
+    // The request body so far; `None` once the request is refused under memory pressure. The rest is then read and discarded,
+    // because a client that is still sending would otherwise miss the error response.
     let mut kept = Some(BytesMut::new());
     let (mut held, mut bytes) = (Held::new(Arc::clone(memory)), 0);
     while let Some(frame) = body.frame().await {

@@ -37,9 +37,9 @@ use crate::rpc::{Body, Pieces, Service};
 
 /// Hashed with the client's key for the response to its handshake (RFC 6455, section 1.3).
 const HANDSHAKE_ID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
-/// Requests that may wait for the service before the server reads no more of them.
+/// Number of received but unprocessed requests at which the server stops reading from a websocket.
 const WAITING_REQUESTS_MAX: usize = 16;
-/// Bytes of requests that may wait for the service before the server reads no more.
+/// Bytes of received but unprocessed requests at which the server stops reading from a websocket.
 const WAITING_BYTES_MAX: usize = 64 * 1024;
 /// Size of the frame header of a client's ping or pong, including the masking key.
 const CONTROL_HEAD_BYTES: usize = 6;
@@ -128,7 +128,7 @@ pub(super) async fn serve<S: Service>(
     poll_fn(|context| {
         shared.control.register(context);
         transport.begin_poll();
-        // A shutdown closes a websocket whose response has not begun. The service itself ends the streams that have begun.
+        // A graceful shutdown closes the websocket here only if no response has begun. Otherwise the gRPC service ends it.
         let is_waiting = matches!(socket.response, Reading::Awaited(_));
         let ends = shared.control.close.get() || (shared.control.drain.get() && is_waiting);
         if ends || socket.poll(context).is_err() {
@@ -240,7 +240,8 @@ impl Socket<'_> {
             if has_ended {
                 return Err(Ended);
             }
-            // Loop again if the socket has just unblocked: the response was not polled, so it would not wake this task.
+            // Loop again if the socket has just become writable. While it was full, the response body was not polled, so that
+            // body has no waker for this task.
             if !was_blocked || self.is_blocked {
                 return Ok(());
             }
@@ -252,7 +253,8 @@ impl Socket<'_> {
         while self.requests.has_space() {
             let message = self.protocol.read(stream);
             let received = std::mem::take(&mut stream.received);
-            // Only a data message resets the count of incomplete bytes: pings may come between the frames of a message.
+            // A partly received message counts against the memory budget until it is whole. A ping may come between its frames,
+            // so only a text or binary message resets the count.
             let is_whole = matches!(message, Ok(Message::Text(_) | Message::Binary(_)));
             let skipped = message.as_ref().map_or(0, |message| message.len() + CONTROL_HEAD_BYTES);
             self.incomplete =

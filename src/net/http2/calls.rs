@@ -38,7 +38,7 @@ pub(in crate::net) struct Calls {
     client: Rc<Client>,
     session: RefCell<Session>,
     memory: RefCell<Held>,
-    /// Counts the requests that the service is working on in the memory budget.
+    /// The share of the memory budget that is charged for this connection's requests while they are being handled.
     handed_memory: RefCell<Held>,
     /// The number of requests that the service is working on. `held` has their bytes.
     handed: Cell<usize>,
@@ -104,8 +104,8 @@ impl Calls {
             && session.has_capacity()
     }
 
-    /// Counts the bytes that the connection holds: responses that the client has not taken, and all requests. Requests that
-    /// the service is working on count twice, as most are copied to a batch.
+    /// Charges the connection's unread responses and its requests to the memory budget. A request that is being handled counts
+    /// twice, since most are also copied into a batch for raft.
     pub(super) fn count_memory(&self) {
         let session = self.session.borrow();
         let unread = session.unread_bytes();

@@ -141,7 +141,7 @@ struct Connection<S> {
 struct IncomingPieces {
     calls: Rc<Calls>,
     key: usize,
-    /// The HTTP/2 stream id, to detect that the slot was reused for a new stream.
+    /// The request's HTTP/2 stream id, to detect that its slot in the table of streams was reused for a new stream.
     id: u32,
 }
 
@@ -380,7 +380,7 @@ impl<S: Service> Connection<S> {
         if deadline_is_ours {
             self.calls.set_deadline(key, None, false);
         }
-        // A large request counts as several against the limit of requests per poll, by decompressed size: it may arrive tiny.
+        // A large request counts as several against the per-poll limit. Use its decompressed size: on the wire it may be tiny.
         self.requests += body.as_ref().map_or(0, Bytes::len) / POLL_REQUEST_BYTES;
         let allowance = self.calls.session().bounds.allowance;
         match (target, body) {
@@ -513,7 +513,7 @@ async fn serve_http<S: Service>(
         return gateway::serve(service, settings, client, backlog, connections, request).await;
     }
     add(&connections.statistics().http_requests, 1);
-    // Drop a streamed body: only the JSON gateway's paths have one, and without the gateway the service does not know them.
+    // Discard a streamed body. Only requests for the JSON gateway have one, and they get here only if the gateway is off.
     let request = request.map(|body| match body {
         Body::Whole(bytes) => bytes,
         Body::Pieces(_) => Bytes::new(),

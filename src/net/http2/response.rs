@@ -22,7 +22,7 @@ use crate::rpc::status::DROPPED;
 use crate::rpc::{Cancelled, Code, Encoded, Status};
 
 impl Session {
-    /// Responds with one message. Returns its size, or the code of the status that the caller gets instead.
+    /// Responds to a unary call. Returns the message's size, or a gRPC error code if the message cannot be sent.
     pub(super) fn respond_unary(
         &mut self,
         key: usize,
@@ -157,7 +157,7 @@ impl Session {
             return Poll::Ready(Ok(capacity.min(window)));
         }
         stream.wait(context);
-        // Queue the stream for its turn to send, unless its own window is empty: a WINDOW_UPDATE wakes it in that case.
+        // Queue the stream for sending. If its flow-control window is used up, it waits for a WINDOW_UPDATE instead.
         if window > 0 && !stream.response.listed {
             stream.response.listed = true;
             self.ready.push_back(key);
@@ -191,7 +191,7 @@ impl Session {
         }
     }
 
-    /// Records that the service has dropped the call. The slot is freed once the stream is closed as well.
+    /// Records that the call's handler has dropped it. The stream's state is freed once the HTTP/2 stream is closed as well.
     pub(super) fn release(&mut self, key: usize) {
         let Some(stream) = self.streams.get_mut(key) else { return };
         stream.call.released = true;
@@ -352,7 +352,7 @@ impl Session {
         }
     }
 
-    /// Removes a closed stream. Its slot stays until the service has dropped the call.
+    /// Frees a stream's buffers if it is closed. Its entry in `streams` stays until the handler has dropped the call.
     pub(super) fn close_if_done(&mut self, key: usize) {
         let Some(stream) = self.streams.get_mut(key) else { return };
         if stream.response.ended && !stream.request.ended && !stream.reset {

@@ -84,8 +84,8 @@ impl Sender {
         }
     }
 
-    /// Whether a client's ping may be a bandwidth probe: HEADERS, DATA or WINDOW_UPDATE were written since its previous ping.
-    /// Call it once per ping. Frames leave in order, so one that follows a ping's acknowledgement was written after that ping.
+    /// Whether HEADERS, DATA or WINDOW_UPDATE were written since the client's previous ping. If so, its new ping may be a gRPC
+    /// bandwidth probe, not part of a ping flood. Resets the flag, so call it once per ping.
     pub(super) fn take_measurable(&mut self) -> bool {
         std::mem::take(&mut self.measurable)
     }

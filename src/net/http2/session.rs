@@ -243,7 +243,7 @@ impl Session {
         }
         let Allowance { bodies: bytes_max, is_reduced, .. } = self.bounds.allowance;
         if self.bodies_bytes > bytes_max && request.messages.is_some() {
-            // Too many request bytes are buffered. The service already has this streaming call, so reset it without a status.
+            // Too many request bytes are buffered. A streaming call has already begun and cannot be refused, so reset its stream.
             return Ok(self.reset(key, ErrorCode::ENHANCE_YOUR_CALM));
         }
         if self.bodies_bytes > bytes_max {

@@ -107,7 +107,7 @@ pub(super) struct CallState {
     pub(super) deadline: Option<deadline::Key>,
     /// The deadline is the server's timeout for receiving the body, and is removed when the body is complete.
     pub(super) deadline_is_ours: bool,
-    /// Bytes of the request, which count against the connection's limit while the service has the call.
+    /// Size of the request in bytes. Until the call ends, it counts against the connection's memory limit for running calls.
     pub(super) held: usize,
     /// Whether the stream's request was passed to the service that handles it.
     pub(super) handed: bool,

@@ -70,7 +70,7 @@ pub(super) struct Cache {
 pub(super) struct Read {
     key: Key,
     span: Span,
-    /// The cache's count of writes when the read began.
+    /// The number of writes through the proxy when the read began, to find later ones that may make its response stale.
     written: u64,
 }
 
@@ -94,7 +94,7 @@ impl Cache {
         Some(Err(Read { key, span, written: self.written }))
     }
 
-    /// Caches `message`, the response to `read`, unless a write through the proxy may have changed its keys since it began.
+    /// Caches `message`, the response to `read`, unless a concurrent write through the proxy may have changed the keys read.
     pub(super) fn keep(&mut self, read: Read, message: &Bytes) {
         let Read { key, span, written } = read;
         let since = usize::try_from(self.written - written).unwrap_or(usize::MAX);

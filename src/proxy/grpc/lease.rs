@@ -42,7 +42,7 @@ pub(super) async fn keep_alive(
     if !is_known {
         let token = metadata.token;
         proxy.renewals.borrow_mut().insert(token.clone(), Rc::clone(&renewals));
-        // Start the token's shared stream to the cluster. Its task ends with the last client's stream.
+        // Open one keep-alive stream to the cluster for all clients with this auth token. It ends when the last of them leaves.
         runtime::spawn_local(keep_upstream(Rc::clone(proxy), token, Rc::clone(&renewals))).detach();
     }
     let drained = after(proxy.drained(), Some(Unavailable::Stopped.into()));
@@ -64,7 +64,7 @@ struct Client<'a> {
 }
 
 impl Client<'_> {
-    /// Ready when the stream ends: with its status, or with `None` if the client has cancelled it.
+    /// Serves a client's keep-alive stream until it ends. Returns the final status, or `None` if the client has cancelled.
     fn poll(
         &mut self,
         stream: &mut dyn ReplyStream,

@@ -55,7 +55,7 @@ pub struct GrpcProxy {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnCertificate {
     pub directory: PathBuf,
-    /// Validity of the certificate in years.
+    /// Validity of the proxy's self-signed certificate in years.
     pub years: u32,
 }
 

@@ -55,7 +55,7 @@ impl Proxy {
     pub(super) fn drained(&self) -> impl Future<Output = ()> + 'static {
         let mut is_draining = self.front.is_draining.clone();
         async move {
-            // Treat a closed channel as a shutdown: the executor is ending, and its streams with it.
+            // An error counts as a shutdown too: the sender of `is_draining` is dropped when the executor ends.
             is_draining.wait_for(|is_so| *is_so).await.ok();
         }
     }
@@ -82,7 +82,7 @@ impl Proxy {
         let known = self.hub.borrow().revision();
         let mut response = self.send(method, metadata.clone(), message.clone()).await?;
         if is_ordered && revision(&response).is_some_and(|revision| revision < known) {
-            // The response is older than an earlier one, so repeat the read as linearizable: the member must catch up first.
+            // A lagging member has returned an older revision than the proxy has already seen. Repeat the read as linearizable.
             response = self.send(method, metadata, linearizable(&message)).await?;
         }
         if method == Method::Authenticate {
@@ -129,7 +129,7 @@ impl Proxy {
     }
 }
 
-/// Removes responses that a request may have changed from the cache, when the request has ended.
+/// A guard held during a request. When dropped, it evicts the cached responses that the request may have made stale.
 struct Written<'a> {
     cache: &'a RefCell<Cache>,
     method: Method,

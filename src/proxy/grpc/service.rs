@@ -87,7 +87,8 @@ impl Service for Proxy {
     }
 
     fn gateway(&self) -> Option<gateway::Settings<'_>> {
-        // The proxy takes no user from client certificates, so the gateway need not reject those with a common name.
+        // `is_auth_enabled` would make the JSON gateway reject client certificates with a common name. That is needless here: the
+        // proxy never authenticates users by certificate.
         Some(gateway::Settings { origins: &self.origins, is_auth_enabled: false })
     }
 

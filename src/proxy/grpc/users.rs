@@ -29,7 +29,7 @@ pub(super) struct Users {
     names: BTreeMap<Bytes, String>,
     /// The tokens in `names`, oldest first.
     order: VecDeque<Bytes>,
-    /// Each user's token that the cluster has accepted last.
+    /// For each user name, the auth token that most recently passed a permission check at the cluster.
     accepted: BTreeMap<String, Bytes>,
 }
 
@@ -58,7 +58,8 @@ impl Users {
         }
     }
 
-    /// The auth token to send to the cluster for `identity`. `None` for a guest, or if no token of the user was accepted.
+    /// The auth token with which the proxy watches for `identity`. `None` for clients without a token, and for a user none of
+    /// whose tokens the cluster has accepted yet.
     pub(super) fn token(&self, identity: &Identity) -> Option<Bytes> {
         match identity {
             Identity::Guest => None,

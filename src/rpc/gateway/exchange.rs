@@ -32,11 +32,12 @@ use crate::rpc::waker::WakerSlot;
 
 /// Bytes that may be queued for a client before the service has to wait. Also the most protobuf bytes in one converted part.
 const WAITING_BYTES_MAX: usize = 64 * 1024;
-/// The largest unary response that is converted to JSON at once, which keeps etcd's order of fields. Memory pressure lowers it.
+/// The largest unary response that is converted to JSON in one step; less under memory pressure. Larger ones are converted in
+/// parts, and their fields may then be in another order than etcd's.
 const WHOLE_BYTES_MAX: usize = 1 << 20;
-/// The largest stream message that is converted to one HTTP chunk. It is large because some clients parse each chunk as a line.
+/// The largest stream message that is sent as one HTTP chunk. The limit is high: some clients need whole JSON in each chunk.
 const WHOLE_LINE_BYTES_MAX: usize = 16 << 20;
-/// A message that is converted to JSON at once may take at most the memory budget divided by this number.
+/// A large response is converted to JSON in parts, not in one step, if it exceeds the memory budget divided by this number.
 const WHOLE_PART_OF_BUDGET: usize = 32;
 
 /// The state of one call of the gateway, shared by the service's reply and the HTTP response.

@@ -49,7 +49,7 @@ impl Codec {
         if json.iter().all(u8::is_ascii_whitespace) {
             return Ok(Bytes::new());
         }
-        // Limit the number of JSON values in requests that have lists. Transactions are left to their separate parser.
+        // Bound the parser's memory for requests with lists. Transactions need no bound: they are parsed an operation at a time.
         if matches!(method, Method::Watch | Method::MemberAdd | Method::MemberUpdate) {
             check_json_values(json).map_err(|text| Status::new(Code::InvalidArgument, text))?;
         }

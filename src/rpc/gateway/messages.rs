@@ -38,7 +38,7 @@ pub(super) fn read_again(
     json: &[u8],
     error: serde_json::Error,
 ) -> Result<Vec<u8>, serde_json::Error> {
-    // A duplicate field stays an error: `prost-reflect` would accept it and use the last value.
+    // Do not retry JSON with a duplicate field: the fallback parser, `prost-reflect`, would accept it and use the last value.
     if error.to_string().starts_with("duplicate field") {
         return Err(error);
     }
@@ -49,7 +49,7 @@ pub(super) fn read_again(
         let value = check_json_values(json).ok().map(|()| Value::deserialize(&mut parser()));
         let Some(Ok(mut value)) = value else { return Err(error) };
         lenient::normalize(&message, &mut value);
-        // If the rewritten JSON fails, report the original text's error, which has a line and a column.
+        // If the normalized JSON is rejected too, report the error for the client's own text, which has a line and a column.
         DynamicMessage::deserialize_with_options(message, value, &options).map_err(|_| error)
     });
     Ok(read?.encode_to_vec())

@@ -140,8 +140,8 @@ fn metadata<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> {
     fields.find_map(|(field, value)| is_it(field.as_str()).then_some(value))
 }
 
-/// The credentials of a request: its token, from the header fields that etcd reads. The client's certificate proves no user,
-/// because etcd's gateway is a separate gRPC client.
+/// The credentials of a gateway request: only the auth token in its headers. The client's certificate authenticates no user, as
+/// in etcd, whose gateway forwards requests over a separate gRPC connection.
 fn credentials(headers: &HeaderMap, client: &Rc<Client>) -> Credentials {
     let token = metadata(headers, "token")
         .or_else(|| headers.get(header::AUTHORIZATION))

@@ -172,9 +172,9 @@ fn in_value(error: &serde_json::Error, begin: usize) -> String {
 #[derive(Default)]
 struct Output {
     bytes: Vec<u8>,
-    /// The offset and the value of each field length whose varint needs more than the one reserved byte.
+    /// `(offset, length)` of each protobuf length prefix that is inserted at the end, because only one byte was reserved for it.
     lengths: Vec<(usize, usize)>,
-    /// Bytes by which the message will grow when the field lengths of more than one byte are inserted.
+    /// Bytes by which the protobuf output will grow when one-byte placeholders are replaced by longer length prefixes.
     added: usize,
 }
 
@@ -183,7 +183,8 @@ struct Output {
 struct Open {
     /// Offset in the output of the byte that is reserved for this protobuf field's length.
     at: usize,
-    /// [`Output::added`] when the field began. The growth since then is part of the field's length.
+    /// [`Output::added`] when this protobuf field began. Its increase since then is the bytes that the length prefixes of nested
+    /// fields will add to this field.
     added: usize,
 }
 

@@ -65,7 +65,7 @@ pub fn fill(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
     block_etcd(data_dir)?;
     let (database, log) = (member.join("snap/db"), member.join("wal"));
     if !database.is_symlink() {
-        // Make way for the link: a regular file `snap/db` can only be a copy of Urd's checkpoint.
+        // Replace `snap/db` by a symlink to Urd's checkpoint. Data of etcd were ruled out, so a file there is only a copy of it.
         fs::remove_file(&database).ok();
         symlink(to_checkpoint(), database)?;
     }

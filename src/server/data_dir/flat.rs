@@ -25,7 +25,7 @@ const STAGING: &str = "member.moving";
 /// The content of `identity.json` while the files move to `member/urd`. Earlier releases take it for a newer format, and refuse
 /// to start. No real identity may use format 4.
 const MARKER: &[u8] = b"{\"format\":4,\"moved_to\":\"member/urd\"}\n";
-/// The files and directories that move to `member/urd`, besides the identity.
+/// The files and directories of an earlier release that move to `member/urd`, besides `identity.json`.
 const PARTS: [&str; 4] = ["tree", "wal", LOG_END, MIGRATED];
 
 /// Where a data directory has the files of its member.
@@ -42,8 +42,8 @@ pub enum Layout {
 impl Layout {
     pub(super) fn of(data_dir: &Path) -> Result<Self, DataDirError> {
         let path = data_dir.join(IDENTITY);
-        // A regular `identity.json` does not prove the old layout, so test the link `tree` as well: an earlier release replaces
-        // the identity's link by a file when it changes the format.
+        // After the move to `member/urd`, `identity.json` and `tree` are symlinks. Test both: an earlier release that rewrites
+        // `identity.json` in another format replaces that symlink by a regular file.
         if path.is_symlink() || !path.is_file() || is_linked(data_dir) {
             return Ok(Self::Current);
         }
@@ -57,8 +57,8 @@ impl Layout {
     }
 }
 
-/// Finds an earlier release's data: `data_dir/tree` with a checkpoint, or else `data_dir/wal` with a log. The latter does not
-/// count if it is or contains `wal_dir`.
+/// Finds an earlier release's data: `data_dir/tree` with a checkpoint, or else `data_dir/wal` with a log. Ignores `data_dir/wal`
+/// if `--wal-dir` points to it or into it.
 pub fn data(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
     let (tree, log) = (tree_dir(data_dir), log_dir(data_dir, None));
     if tree.join(CHECKPOINT_FILE).exists() {
@@ -103,7 +103,8 @@ pub fn contains(path: &Path, inner: Option<&Path>) -> bool {
     inner.zip(fs::canonicalize(path).ok()).is_some_and(|(inner, path)| inner.starts_with(path))
 }
 
-/// Moves the files to `member/urd`, or continues an interrupted move. Makes no links. `member/urd` must be missing or empty.
+/// Moves an earlier release's files from `data_dir` to `member/urd`, which must be missing or empty, or continues an interrupted
+/// move. The symlinks at the old paths are created separately.
 pub(super) fn move_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
     let (staging, state) = (data_dir.join(STAGING), state_dir(data_dir));
     if !is_left(data_dir, IDENTITY) {
@@ -149,7 +150,7 @@ fn move_part(from: &Path, staging: &Path, name: &str, wal_dir: Option<&Path>) ->
 }
 
 /// Creates symlinks at the old paths of the files that moved to `member/urd`, so that earlier releases can use the data
-/// directory. Does nothing if no member is there. After an error, `identity.json` remains a marker that those releases refuse.
+/// directory. Does nothing if `member/urd` has no member. If it fails, earlier releases keep refusing the directory.
 pub(super) fn link(data_dir: &Path) -> io::Result<()> {
     let state = state_dir(data_dir);
     if !was_moved(data_dir) || !state.join(IDENTITY).exists() {

@@ -11,8 +11,8 @@ use super::error::{DataDirError, io_error};
 pub const IDENTITY: &str = "identity.json";
 pub(super) const IDENTITY_NEW: &str = "identity.json.new";
 const FORMAT: u32 = 2;
-/// The format number in `identity.json` once Urd's first release cannot read the member's checkpoint. It makes that release ask
-/// for a newer version instead of reporting a damaged checkpoint.
+/// The format number of `identity.json` if the checkpoint's format is too new for Urd's first release. On seeing this number,
+/// that release asks for an upgrade instead of reporting a damaged checkpoint.
 const FORMAT_NEWER: u32 = 3;
 /// The format of `identity.json` in early versions, which ran only a single member.
 const FORMAT_ALONE: u32 = 1;
@@ -40,7 +40,7 @@ impl StoredIdentity {
         Self { format: FORMAT, cluster_id, member_id, initial_members }
     }
 
-    /// Whether this stored identity equals `complete`, apart from its format and the fields that format 1 lacks.
+    /// Whether this identity equals `complete`, apart from the format number, and the name and URLs that old files do not store.
     pub(in crate::server) fn is_like(&self, complete: &Self) -> bool {
         let mut stored = Self { format: complete.format, ..self.clone() };
         if let Some(own) = complete.initial_members.iter().find(|it| it.id == complete.member_id) {
@@ -66,7 +66,7 @@ pub fn store(directory: &Path, identity: &StoredIdentity) -> Result<(), DataDirE
     super::files::replace(directory, IDENTITY, &json)
 }
 
-/// Raises the format number in `identity.json`, so that Urd's first release, which cannot read the checkpoint, refuses to start.
+/// Raises the format number in `identity.json`, so that Urd's first release refuses to start: it cannot read newer checkpoints.
 ///
 /// # Errors
 /// The identity cannot be read or written. The old one stays.

@@ -29,10 +29,10 @@ fn decode(bytes: &[u8]) -> Option<Position> {
     (encode(end) == text).then_some(end)
 }
 
-/// Reads from the file `log-end` the position that the member's log must reach. Without the file, it is the lowest position.
+/// Reads from the file `log-end` how far the raft log is known to have been durable. Position 0 if the file is missing.
 ///
 /// # Errors
-/// A warning for the operator: the file cannot be used.
+/// The file is unreadable or malformed. The error is the text of a warning for the operator.
 pub fn read(state_dir: &Path) -> Result<Position, String> {
     let path = state_dir.join(LOG_END);
     let reason = match fs::read(&path).map(|bytes| decode(&bytes)) {

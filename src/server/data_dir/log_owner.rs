@@ -17,10 +17,10 @@ use super::files::{has_log, is_of_log, make_private, names, replace, sync};
 use crate::config::log_dir;
 
 const TOKEN: &str = "log-token";
-/// The file that records which member a log belongs to. Hidden, so that no release warns of an unknown file in the log.
+/// The file in a WAL directory that records which member owns it. A dot file, so that no release warns of it as an unknown file.
 const OWNER: &str = ".owner";
 
-/// The content of a log's file `.owner`: the random token of its member, and the path of that member's data directory.
+/// The content of a WAL directory's file `.owner`: a random token that identifies the owning member, and its data directory.
 #[derive(PartialEq, Eq)]
 struct Owner {
     token: Vec<u8>,
@@ -39,11 +39,11 @@ fn token(state: &Path) -> Option<Vec<u8>> {
 
 fn absolute(data_dir: &Path) -> Vec<u8> {
     let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
-    // Collect the components to drop a trailing slash, so that both spellings of a path compare equal.
+    // Collect the components to drop a trailing slash, so that `dir` and `dir/` compare equal.
     path.components().collect::<PathBuf>().into_os_string().into_encoded_bytes()
 }
 
-/// Marks the WAL directory `log` as owned by the member whose files are in `state`, a directory that is or will be in `data_dir`.
+/// Marks the WAL directory `log` as owned by the member whose files are now in `state`, and whose `--data-dir` is `data_dir`.
 pub(in crate::server) fn bind(
     state: &Path,
     log: &Path,
@@ -110,7 +110,7 @@ pub(in crate::server) fn set_aside(log: &Path) -> Result<(), DataDirError> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let aside = log.join(format!(".replaced-{}", now.as_millis()));
     make_private(&aside)?;
-    // Move the file `.owner` last: after a kill, the next start needs it to recognize the remaining files.
+    // Move `.owner` last: if the process is killed midway, the next start reads from it whose log files are left.
     let last = Some(OWNER).filter(|name| log.join(name).exists());
     for name in files.iter().map(String::as_str).chain(last) {
         let from = log.join(name);
@@ -131,7 +131,7 @@ pub(in crate::server) fn brings_log(state: &Path) -> bool {
     !own.is_symlink() && owner(&own).is_some() && has_log(&own)
 }
 
-/// Records that the member in `state` has been started, so that a later start does not move its log to `--wal-dir`.
+/// Records that the restored member in the directory `state` has started. Only its first start may move its log to `--wal-dir`.
 pub(in crate::server) fn mark_started(state: &Path) -> Result<(), DataDirError> {
     let own = log_dir(state, None);
     if owner(&own).is_none() {
@@ -141,7 +141,7 @@ pub(in crate::server) fn mark_started(state: &Path) -> Result<(), DataDirError> 
     sync(&own)
 }
 
-/// Moves the log of a member that was restored without `--wal-dir` to that directory. After a kill, the next start repeats it.
+/// Moves a restored member's log from its data directory to `log`, its `--wal-dir`. The next start repeats an interrupted move.
 pub(in crate::server) fn adopt(
     state: &Path,
     log: &Path,

@@ -23,7 +23,7 @@ use crate::server::shard::Shard;
 use crate::server::tasks::member_reports;
 use crate::server::tasks::publish::is_published;
 
-/// Most hash comparisons at startup before a result without a majority counts. Lagging or starting peers may join a later one.
+/// Most attempts at startup to compare data hashes with a majority. Peers that lag or are still starting may need a retry.
 const ATTEMPTS: u32 = 3;
 /// How often the corruption check at startup polls while it waits for a majority or a leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -42,7 +42,7 @@ struct Tally {
 /// This member's data differ from those of other members.
 pub async fn run(comparer: &Comparer, opened: View) -> Result<(), RunError> {
     let Comparer { shard, transport, .. } = comparer;
-    // A store at revision 1 has no keys, so compare only after this member has caught up.
+    // A store that was empty at startup (revision 1) has nothing to compare. Its hash is checked after catching up instead.
     let mut opened = Some(opened).filter(|view| view.revision().0 > 1);
     let mut attempt = 1;
     let Tally { revision, same, different } = loop {
@@ -97,8 +97,8 @@ pub async fn run(comparer: &Comparer, opened: View) -> Result<(), RunError> {
     Ok(())
 }
 
-/// Waits until a majority of the voters in `view`, or the leader, is connected. Knowing the leader is not enough: its entries may
-/// arrive before it counts as connected, and then there would be no peer to compare hashes with.
+/// Waits until this member is connected to a majority of the voters in `view`, or to the leader. A known leader is not enough:
+/// its entries can arrive before both directions are connected, and only fully connected peers are asked for their hash.
 async fn await_majority(shard: &Shard, transport: &Transport, view: &View) {
     let (own, voters) = (shard.shared().identity.member, view.members().conf().0);
     let is_connected = |id: MemberId| id == own || transport.connected_since(id).is_some();
@@ -155,8 +155,8 @@ async fn compare(Comparer { shard, transport, hasher }: &Comparer, view: &View) 
             }
         }
     }
-    // If no peer has confirmed this member's data, compare at the revisions of lagging peers: this member may be ahead only
-    // because it was restored from a different, larger backup.
+    // If no peer has a matching hash, also compare with each lagging peer at that peer's revision. This member's revision may be
+    // higher only because it was restored from a different backup.
     for (member, reached) in lagging.into_iter().filter(|_| tally.same == 1) {
         if let Ok(own) = hasher.hash(view.clone(), reached).await
             && hash_of(transport, member, own, timeout).await.is_some_and(|hash| hash != own.hash)
@@ -167,8 +167,8 @@ async fn compare(Comparer { shard, transport, hasher }: &Comparer, view: &View) 
     tally
 }
 
-/// Whether two members' `(applied index, revision)` cannot come from the same initial data and log. Hashes miss that if one
-/// member was restored from an older backup. Revision 0, which older releases report, contradicts nothing.
+/// Whether two members' `(applied index, revision)` contradict: one has a higher revision without a higher index. This detects a
+/// member restored from an older backup, whose hashes still match. Revision 0 means unknown (older releases).
 fn contradict(own: (u64, i64), other: (u64, i64)) -> bool {
     let revisions = own.1.cmp(&other.1);
     other.1 != 0 && revisions != Ordering::Equal && revisions != own.0.cmp(&other.0)

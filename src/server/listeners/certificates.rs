@@ -41,7 +41,8 @@ impl Certificates {
             load("client", &flags.client, flags.client_auto, &urls)
         });
         let server_domain = match &config.discovery {
-            // As in etcd, only a first start requires the discovery domain in peers' certificates. Later ones accept host names.
+            // As in etcd, peers' certificates must name the `--discovery-srv` domain at the member's first start. At later starts
+            // they may name the peer's host instead.
             Some(Discovery::Dns(domain)) if flags.peer.trusted_ca_file.is_none() => {
                 Some(ServerDomain { name: domain.name.clone(), is_required: is_first_start })
             }

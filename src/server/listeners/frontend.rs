@@ -69,7 +69,7 @@ impl Frontend {
                 })
                 .detach();
             }
-            // Nothing to do: the executor's receive loop ends on this message.
+            // Nothing to do here: `End` only stops the loop in which a shard receives the log shard's messages.
             ToShard::End => {}
             ToShard::Response(response) => self.shard.receive(response),
             ToShard::Tokens { tokens, has_ended } => {

@@ -144,7 +144,8 @@ async fn recognize(stream: &TcpStream) -> Option<Protocol> {
 
 fn protocol(bytes: [u8; PROTOCOL_BYTES]) -> Protocol {
     match bytes {
-        // A TLS handshake record. Read as a length, 0x0316 exceeds that of a member's first frame, so the two cannot be confused.
+        // A TLS handshake record. No unencrypted peer connection begins like this: its first bytes are the little-endian length
+        // of its first frame, which is below 0x0316.
         [0x16, 0x03, ..] => Protocol::Tls,
         [.., 0] => Protocol::Frames,
         _ => Protocol::Http,

@@ -27,7 +27,7 @@ impl EndRecorder {
             let (file, directory) = (LogEndFile::create(data_dir, end)?, File::open(data_dir)?);
             let ((sender, ends), cpus) = (mpsc::channel(), cpus.to_vec());
             let thread = urd_base::thread::spawn("urd-log-end", move || {
-                // An error is ignored: the thread also works on the log shard's CPU, where it has started.
+                // Ignore a failure to set the CPU affinity: this thread then just shares the log shard's CPU.
                 runtime::place(&cpus).ok();
                 file.sync()
                     .and_then(|()| directory.sync_all())
@@ -40,7 +40,7 @@ impl EndRecorder {
         Self { sent: end, thread: start().inspect_err(warn).ok() }
     }
 
-    /// Has the log's durable `end` written to the file: once each raft tick, and at once if it is in a new segment.
+    /// Queues a write of the raft log's durable `end` to the file `log-end`: once per raft tick, and at once in a new segment.
     pub fn update(&mut self, end: Position, has_ticked: bool) {
         let is_due = if has_ticked { end != self.sent } else { end.segment != self.sent.segment };
         if is_due && let Some((sender, _)) = &self.thread {

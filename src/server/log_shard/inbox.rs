@@ -26,7 +26,7 @@ pub struct Inbox {
     tickets: RefCell<Slab<oneshot::Sender<PeerResponse>>>,
     /// Reports the outcome of the most recently received snapshot to the task that waits for it.
     pub snapshot_outcome: RefCell<Option<oneshot::Sender<Result<(), String>>>>,
-    /// The log's last index and the bytes of entries in memory, as of the last pass. They set the pace of outgoing snapshots.
+    /// The log's last index and the window's bytes after the last pass. The sender of a snapshot computes its pauses from them.
     pub log: Cell<(Index, usize)>,
     /// The durable end of each segment of the log, as of the last heartbeat.
     pub log_parts: RefCell<Vec<urd_wal::Position>>,
@@ -76,8 +76,8 @@ impl Inbox {
         self.signal.set();
     }
 
-    /// Wakes the log shard's loop after the executor has polled for I/O. While a task is always runnable, glommio polls only at
-    /// its preemption timer, so requests would wait for background work. A sleep avoids that: timers are polled with I/O.
+    /// Wakes the log shard's loop after a minimal sleep, during which the executor polls for I/O. An immediate wake would keep
+    /// the loop runnable, and glommio would then see new requests only when its preemption timer fires.
     pub fn wake_after_arrivals(self: &Rc<Self>) {
         let inbox = Rc::clone(self);
         runtime::spawn_local(async move {
@@ -87,7 +87,7 @@ impl Inbox {
         .detach();
     }
 
-    /// Registers a peer's request. The member responds with the returned ticket, and the receiver gets that response.
+    /// Registers a peer's request. Returns the ticket to pass to `respond`, and the channel on which the response then arrives.
     pub fn expect_response(&self) -> (Ticket, oneshot::Receiver<PeerResponse>) {
         let (sender, receiver) = oneshot::channel();
         (self.tickets.borrow_mut().insert(sender), receiver)

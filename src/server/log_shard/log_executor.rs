@@ -171,8 +171,8 @@ impl LogExecutor {
         runtime::spawn_local(publishing).detach();
     }
 
-    /// Warns if flags that only a first start uses differ from those of the first start. Such a mistake may be the reason why
-    /// this member has no leader.
+    /// Warns if bootstrap flags such as `--initial-cluster` have changed since the member's first start. The new values are
+    /// ignored, which may explain why this member has no leader.
     fn warn_of_flags(&self, driver: &MemberDriver) {
         let (flags, own) = (&self.claim.first_flags, self.shared.identity.member);
         let warnings = if driver.node().last_index() > FIRST_STATE {
@@ -262,8 +262,8 @@ impl LogExecutor {
     }
 }
 
-/// Compares the data at this member's start (`opened`, if given) with the other members' data, and sets `is_checked` if the check
-/// passes. Returns only if it fails.
+/// Runs the initial corruption check, if `opened` is given: compares that view, taken at the start, with the other members' data.
+/// Returns only if the check fails. If it passes, sets `is_checked` and stays pending.
 async fn check_data(
     comparer: &Comparer,
     opened: Option<View>,

@@ -64,7 +64,7 @@ fn start_clock(inbox: &Rc<Inbox>, interval: Duration) -> Rc<Cell<u32>> {
     ticks
 }
 
-/// Updates the metrics and the watchdog's progress once in each heartbeat interval.
+/// Once in each heartbeat interval, updates the metrics, and records for systemd's watchdog since when a log write is pending.
 struct Heartbeat {
     interval: Duration,
     last: Instant,

@@ -80,7 +80,8 @@ impl Handler for PeerService {
         }
     }
 
-    /// Whether to refuse `member` as removed. A learner never does: voters that do not know of the removal may need that member.
+    /// Whether to refuse connections of `member` because it was removed. Always false on a learner: a refusal stops `member`, and
+    /// voters that do not know of the removal yet may still need its vote.
     fn was_removed(&self, member: MemberId) -> bool {
         let published = self.shared.published.load();
         let is_learner = published.view.members().is_learner(self.shared.identity.member);

@@ -37,13 +37,13 @@ use crate::server::shard::Shared;
 const RECEIVER_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// After sending a chunk of a snapshot, the leader pauses this many times as long as the chunk took.
 const PAUSES: u32 = 3;
-/// The sender's longest pause after a chunk. Pauses grow with a chunk's duration, which would stall a transfer on a slow disk.
+/// Longest pause after sending a snapshot chunk. Pauses grow with the time that a chunk took, so a slow disk needs this cap.
 const SENDER_PAUSE_MAX: Duration = Duration::from_millis(50);
-/// Pauses never slow a transfer below this rate (30 s a gigabyte): until it ends, the cluster tolerates one failure less.
+/// Snapshots are never throttled below this rate (30 s a gigabyte): fault tolerance is reduced while a member waits for one.
 const BYTES_PER_SECOND_MIN: f64 = 36e6;
-/// Extra bytes of raft entries that may gather in memory during a whole snapshot transfer. The sender does not pause while they
-/// gather faster than that. The value leaves a margin below [`limits::CATCH_UP_BYTES_MAX`]: more entries gather while the
-/// follower catches up, and transfer times vary.
+/// Memory budget, beyond the usual window, for the raft entries that the leader retains while it sends a snapshot. The transfer
+/// is not throttled while the budget fills faster than the snapshot is sent. The value leaves a margin below
+/// [`limits::CATCH_UP_BYTES_MAX`], since more entries arrive while the follower catches up, and transfer times vary.
 const SPARE_BYTES: usize = (limits::CATCH_UP_BYTES_MAX - limits::WINDOW_BYTES_MAX) / 2;
 
 /// Receives snapshots, one at a time.

@@ -87,7 +87,7 @@ impl World for ServerWorld {
         if waiting == Waiting::Thread && !after_messages {
             let begun = Instant::now();
             let polled = write.done.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-            // A blocking write is complete after one poll, unless the disk is full. In that case a task completes it.
+            // A blocking log write finishes in its first poll. Only on a full disk it stays pending, and moves to a spawned task.
             if let Poll::Ready(result) = polled {
                 return Some(Written { result, waiting, bytes, begun, ended: Instant::now() });
             }
@@ -95,7 +95,8 @@ impl World for ServerWorld {
         let inbox = Rc::clone(&self.inbox);
         runtime::spawn_local(async move {
             if waiting == Waiting::Thread {
-                // Yield before the write blocks this thread, so that the runnable tasks send their messages to peers first.
+                // Yield before the log write blocks this thread, so that other tasks first send the queued raft messages to
+                // peers.
                 futures_lite::future::yield_now().await;
             }
             let begun = Instant::now();
@@ -114,7 +115,8 @@ impl World for ServerWorld {
             let Some(data_dir) = data_dir else { return };
             let noted = move || refuse_first_release(&data_dir);
             if let Err(error) = runtime::spawn_blocking(noted).await {
-                // Only warn if `identity.json` keeps its format: the first release still refuses the checkpoint, less clearly.
+                // Failing to raise the format in `identity.json` is not fatal: Urd's first release refuses the newer checkpoint
+                // anyway, only with a less clear error.
                 tracing::warn!("{error}");
             }
         }

@@ -34,7 +34,8 @@ pub struct ToLog {
 pub enum ToShard {
     /// The response to a request that the receiving shard has sent to the log shard.
     Response(Response),
-    /// New authentication tokens. A shard gets them before the responses to the logins that created them, and to later reads.
+    /// New auth tokens. They are sent before the responses to their logins and to later linearizable reads, so a shard that has
+    /// made such a read knows all earlier tokens.
     Tokens {
         tokens: Arc<[Arc<SimpleToken>]>,
         /// Whether authentication was disabled, which invalidates all tokens sent before this message.

@@ -27,7 +27,7 @@ pub struct Comparer {
 
 /// The members' hashes of one revision.
 pub struct Poll {
-    /// Each member's HashKV of the compared revision, this member's first. Omits members that lack it or do not respond.
+    /// Each member's HashKV at one revision, this member's first. Omits members that lack that revision or do not respond.
     pub hashes: Vec<(MemberId, u32)>,
     /// The hash that most voters have.
     pub majority: Option<u32>,

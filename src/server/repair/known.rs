@@ -42,7 +42,7 @@ impl Known {
         format!("{line}\n{:08x}\n", crc32fast::hash(line.as_bytes()))
     }
 
-    /// Writes the file `members`, unless it is up to date.
+    /// Saves the peers' URLs and this member's identity in the file `members`, for a later repair, unless the file is up to date.
     pub fn write(&self, state_dir: &Path) -> Result<(), DataDirError> {
         if Self::read(state_dir).as_ref() == Some(self) {
             return Ok(());

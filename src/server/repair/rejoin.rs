@@ -43,8 +43,9 @@ fn with_urls<'a>(
     members.find(|member| url::are_equivalent(&member_list::peer_urls(member), urls))
 }
 
-/// Asks the leader to replace the member that has this one's name and peer URLs. Returns the cluster and the new member id, or
-/// `None` if there is no such member or no response. `first` is the id that this member would have in a new cluster.
+/// At a start without data, asks the leader to replace the member with the same name and peer URLs by a new one. Returns the
+/// member list and the new id, or `None` if there is no such member or no response. `first` is the id that this member would
+/// have as an initial member of a new cluster.
 ///
 /// # Errors
 /// A signal has ended the wait for the leader's consent.
@@ -84,7 +85,7 @@ pub fn ask(
     }
 }
 
-/// The leader's side of `--auto-rejoin`: removes the former member, and adds a learner with the same peer URLs.
+/// The leader's side of `--auto-rejoin`: replaces a member that has lost its data with a learner that has the same peer URLs.
 pub struct Rejoins {
     shard: Rc<Shard>,
     pub transport: OnceCell<Weak<Transport>>,

@@ -25,7 +25,8 @@ use crate::server::data_dir::DataDirError;
 use crate::server::error::RunError;
 use crate::system::stop::Stop;
 
-/// The environment variable that tells a restarted process the number of restarts, and whether the data were open before.
+/// The environment variable that passes state across a restart for a repair: the number of restarts, and whether an earlier
+/// process had opened the log and the store.
 const VARIABLE: &str = "_URD_RESTART";
 /// The marker file that tells the next start that this member's data differ from those of a majority.
 pub(super) const DIFFERS: &str = "repair.differs";
@@ -64,7 +65,7 @@ pub static HAS_SERVED: AtomicBool = AtomicBool::new(false);
 /// Whether the cluster has other members.
 pub static HAS_PEERS: AtomicBool = AtomicBool::new(false);
 
-/// The directory in which repair markers are created, and the flags that show whether a signal has arrived.
+/// The directory for the marker files that make the next start repair the data, and a handle that shows a shutdown signal.
 static PLACE: OnceLock<(PathBuf, Stop)> = OnceLock::new();
 /// The description of the first damage that this process has found in the member's files.
 static FOUND: Mutex<Option<String>> = Mutex::new(None);
@@ -78,7 +79,7 @@ pub fn prepare(tree_dir: PathBuf, stop: &Stop) -> io::Result<()> {
     WAKE.store(writer.as_raw_fd(), SeqCst);
     urd_base::thread::spawn("urd-restart", move || {
         let mut signal = [0];
-        // Blocks until a byte requests a restart: the pipe's writing end is never closed.
+        // Blocks until `wake` writes a byte to request a restart. There is no EOF, since this thread owns the pipe's writing end.
         reader.read_exact(&mut signal).ok();
         if signal != [0] {
             record(Cause::Damaged, "a mapped file was cut short, or the disk cannot read it");
@@ -127,7 +128,7 @@ pub fn now(cause: Cause, reason: &str) -> ! {
     wake(0)
 }
 
-/// Restarts if the member has stopped for a repair, or has failed for something that a repair may mend. Otherwise it returns.
+/// Call it after the member has stopped. Restarts the process if damage was recorded, or if a repair may fix `error`.
 pub fn after(error: Option<&RunError>) {
     match error.map(|error| (cause(error), error)) {
         Some((Some(cause), error)) => record(cause, &error.to_string()),
@@ -157,7 +158,7 @@ fn cause(error: &RunError) -> Option<Cause> {
     is_damage.then_some(Cause::Damaged)
 }
 
-/// Executes the binary again. Returns only after a signal, after too many failures, or if `exec` fails.
+/// Restarts the process with `exec`. Returns only after a shutdown signal, after too many restarts in a row, or if `exec` fails.
 fn execute() {
     let failures = if HAS_SERVED.load(SeqCst) { 1 } else { ORIGIN.failures + 1 };
     if failures > FAILURES_MAX || PLACE.get().is_none_or(|(_, stop)| stop.is_signalled()) {
@@ -183,7 +184,7 @@ fn execute() {
 #[allow(unsafe_code)]
 fn wake(signal: u8) -> ! {
     let pipe: RawFd = WAKE.load(SeqCst);
-    // SAFETY: `write` reads one byte, and the descriptor stays open. `pause` has no arguments.
+    // SAFETY: `libc::write` accesses only the one byte of `signal`, and `pipe` stays open. `libc::pause` has no arguments.
     unsafe {
         libc::write(pipe, std::ptr::from_ref(&signal).cast(), 1);
         loop {
@@ -197,7 +198,7 @@ fn handle_bus_errors() -> io::Result<()> {
     extern "C" fn handler(_: c_int) {
         wake(1);
     }
-    // SAFETY: the handler calls only async-signal-safe functions, and never returns to the access that has failed.
+    // SAFETY: the handler calls only async-signal-safe functions. It never returns, so the faulting memory access is not retried.
     let former = unsafe { libc::signal(libc::SIGBUS, handler as *const () as libc::sighandler_t) };
     if former == libc::SIG_ERR { Err(io::Error::last_os_error()) } else { Ok(()) }
 }

@@ -30,11 +30,12 @@ use crate::server::shard::Shard;
 use crate::server::tasks::member_reports;
 use crate::system::stop::Stop;
 
-/// An empty file whose modification time is that of the last scrub. Before the first scrub it has a line of text, and the time
-/// of the first start.
+/// The file whose modification time records the last scrub. If it is not empty, no scrub has run yet, and the time is that of the
+/// member's first start.
 const SCRUBBED: &str = "scrubbed";
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// Number of page checksums that the store's reads may verify again per `LOOK_INTERVAL`. Verifying at every read is too slow.
+/// A page's checksum is verified at its first read. Doing so at every read is too slow, so only this many later reads per
+/// `LOOK_INTERVAL` verify it again.
 const RECHECKS: u32 = 512;
 /// Interval at which a damaged member checks whether it can stop for a repair.
 const STOP_INTERVAL: Duration = Duration::from_millis(500);
@@ -65,8 +66,8 @@ impl Scrubber {
         zip(zip(self.scrub_when_due(last), self.watch()), self.stop_when_damaged()).await;
     }
 
-    /// Periodically saves a changed member list to the file `members`, publishes found damage for health probes, and renews the
-    /// number of page checksums that reads may verify again.
+    /// Periodically saves a changed member list for use in repairs, reports known damage to health probes, and refills the
+    /// engine's budget for verifying page checksums on repeated reads.
     async fn watch(&self) {
         let mut written = None;
         loop {
@@ -76,7 +77,7 @@ impl Scrubber {
             if let Some(known) = self.known().filter(|known| written.as_ref() != Some(known)) {
                 HAS_PEERS.store(known.members().len() > 1, SeqCst);
                 let (copy, state) = (known.clone(), self.config.state_dir());
-                // If the file `members` cannot be written, as on a full disk, only warn: the next scrub writes it.
+                // Only warn if the member list for repairs cannot be saved, as on a full disk: the next scrub saves it.
                 if let Err(error) = runtime::spawn_blocking(move || copy.write(&state)).await {
                     tracing::warn!("{error}");
                 }
@@ -144,7 +145,8 @@ impl Scrubber {
                 })
             });
             if let Err(damage) = verified.await.map(|read| *bytes += read) {
-                // Wait before checking that the file is still in use: installing a snapshot deletes the old files first.
+                // Damage counts only if the store still lists the file. Wait before checking: installing a snapshot deletes the
+                // old files before it updates that list.
                 runtime::sleep(STOP_INTERVAL).await;
                 if is_manifest || files().contains(&file) {
                     self.shard.state().scrubs.update(|it| it.is_index_damaged = file.is_index());
@@ -165,7 +167,8 @@ impl Scrubber {
                 })
             });
             if let Err(damage) = verified.await.map(|read| *bytes += read) {
-                // Damage counts only if the log still uses the segment. Wait first: the segment list is updated at heartbeats.
+                // Damage counts only if the log still uses the segment. Wait for the list of used segments, which is refreshed
+                // only once per heartbeat interval.
                 runtime::sleep(STOP_INTERVAL + 2 * self.config.heartbeat_interval).await;
                 if parts().iter().any(|part| part.segment == end.segment) {
                     return Err(damage);

@@ -41,7 +41,7 @@ use crate::system::executor;
 use crate::system::service_manager::ServiceManager;
 use crate::system::stop::{POLL_INTERVAL, Stop};
 
-/// The text that failed health probes and the service manager show during a repair.
+/// The member's status text during a repair, for responses to health probes and for systemd.
 pub const STATUS: &str = crate::api::http::starting::REPAIRING;
 /// A file that describes the last repaired damage. Its modification time is that of the repair.
 pub(super) const REPAIRED: &str = "repaired";
@@ -51,7 +51,7 @@ const RETRY: Duration = Duration::from_millis(200);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// Time before failed repair attempts are logged. Early failures are normal: the other members may be electing a leader.
 const WARNING_DELAY: Duration = Duration::from_secs(5);
-/// Election timeouts for which a repair waits for a leader, before it turns to other members.
+/// Number of election timeouts for which a repair waits for a leader's snapshot, before it accepts one from any member.
 const LEADER_WAIT: u32 = 4;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -67,7 +67,8 @@ fn known_members(config: &Config, identity: &StoredIdentity) -> Vec<Member> {
     Known::read(&config.state_dir()).map_or_else(first, |it| it.members())
 }
 
-/// Records whether this member has peers to repair its files from. An empty list counts as peers: the member joined a cluster.
+/// Records in `HAS_PEERS` whether other members exist to repair files from. If no members are known at all, they do: this member
+/// has joined an existing cluster.
 pub fn count_peers(config: &Config, identity: &StoredIdentity) {
     HAS_PEERS
         .store(known_members(config, identity).len() != 1 && !config.force_new_cluster, SeqCst);
@@ -320,7 +321,7 @@ impl Surroundings for Around {
     }
 
     fn expects_leader(&self) -> bool {
-        // Do not wait for a leader with only one peer, which cannot win an election alone.
+        // In a cluster of two, no leader can be elected while this member is under repair, so do not wait for one.
         self.peers.borrow().len() > 1 && Instant::now() < self.leader_due
     }
 

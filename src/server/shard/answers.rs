@@ -21,8 +21,8 @@ impl Answers {
         self.added.set();
     }
 
-    /// Records the time from publishing each entry to sending its responses, and never returns. The responses have been sent when
-    /// this task runs: the sending tasks were woken earlier, and tasks run in the order in which they were woken.
+    /// A task that records, for each entry, the time from its publication until its responses were sent. It takes its own wake-up
+    /// as the time of sending: tasks run in wake-up order, and the connections' sending tasks are woken before it.
     pub(super) async fn measure(&self, metrics: &Metrics) {
         loop {
             self.added.wait().await;

@@ -44,7 +44,7 @@ impl LeaderWatch {
     pub(super) fn lost(&self) -> impl Future<Output = ()> + 'static + use<> {
         let mut is_lost = self.is_lost.subscribe();
         async move {
-            // An error means that the shard has ended, which ends the wait as a lost leader does.
+            // Waiting fails only if the shard has ended. Treat that as a lost leader.
             is_lost.wait_for(|it| *it).await.ok();
         }
     }

@@ -111,7 +111,7 @@ impl Tasks for Shard {
     fn drained(&self) -> impl Future<Output = ()> + 'static {
         let mut draining = self.draining.subscribe();
         async move {
-            // An error means that the shard has ended, which ends the wait as a drain does.
+            // Waiting fails only if the shard has ended. Treat that as the start of a graceful shutdown.
             draining.wait_for(|draining| *draining).await.ok();
         }
     }
@@ -142,7 +142,7 @@ impl Log for Shard {
     fn propose_v2(&self, request: v2::V2Request) -> oneshot::Receiver<V2Response> {
         let (sender, receiver) = oneshot::channel();
         if self.shared.migration.is_on() {
-            // Reject v2 writes before raft: the store would accept them until the migration's first entry is applied.
+            // Reject v2 writes during a migration here: the store rejects them only once the migration's first entry is applied.
             sender.send(Err(Rejected::Migrating.into())).ok();
             return receiver;
         }
@@ -213,7 +213,7 @@ impl Watching for Shard {
             own.next.store(0, SeqCst);
         }
         own.has_watchers.store(watching, SeqCst);
-        // Always wake the task that delivers events: a view may have been published before `has_watchers` was set.
+        // Wake the task that delivers watch events: it was not notified of views published while `has_watchers` was false.
         self.news.set();
     }
 

@@ -77,7 +77,7 @@ pub struct Shared {
     pub member_reports: MemberReports,
     /// Request rates and put latencies of the last hour, if the web console is enabled.
     pub samples: Samples,
-    /// Hashes of the last compacted revisions.
+    /// The `HashKV` results at the revisions of the latest compactions.
     pub compaction_hashes: CompactionHashes,
 }
 

@@ -13,11 +13,11 @@ use urd_runtime as runtime;
 
 use crate::api::node::State;
 
-/// A timer of this length expires when no task can run, and after the executor has polled for new packets. Yielding instead
-/// would delay that poll for up to 100 ms (see `runtime`).
+/// The shortest pause between slices of a large read. Even this timer expires only when no task can run and the executor has
+/// polled for new packets. Yielding instead would delay that poll for up to 100 ms (see `runtime`).
 const PAUSE_MIN: Duration = Duration::from_micros(1);
-/// The first pause between slices of a large read while the shard has to wait for its CPU and writes are being committed. It
-/// doubles up to `PAUSE_MAX` while both last.
+/// The initial pause between slices of a large read when writes are being committed and another process competes for the shard's
+/// CPU. The pause doubles up to `PAUSE_MAX` as long as that is the case.
 const PAUSE_SHARED: Duration = Duration::from_micros(250);
 const PAUSE_MAX: Duration = Duration::from_millis(1);
 /// How often to look whether the shard had to wait for its CPU.

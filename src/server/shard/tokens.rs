@@ -19,8 +19,8 @@ pub fn after(changes: Vec<Change>, auth: &Auth, now: Instant) -> (Arc<[Arc<Simpl
                     tokens.push(Arc::new(SimpleToken::new(Secret(token), user, hash, now)));
                 }
             }
-            // The user was deleted or has a new password. Drop the user's tokens from this loop: they carry the new password hash
-            // and would stay valid. Older tokens are rejected because of their old hash.
+            // The user was deleted or has a new password. A token is valid while its stored password hash is the user's. Tokens
+            // created earlier in this loop already store the newest hash, so they must be dropped explicitly.
             Change::Logout { user } => tokens.retain(|token| token.user() != &*user),
             Change::Disabled => {
                 tokens.clear();

@@ -21,14 +21,14 @@ use crate::config::Config;
 use crate::server::data_dir::StoredIdentity;
 use crate::server::error::RunError;
 
-/// Adds the initial members to a store that has none: in a new cluster, or after a version that did not store members. `entries`
-/// is the log that will be applied to the store.
+/// Adds the initial members to a store that has none: a new cluster's, or one written by a release that did not store members.
+/// `entries`, the log that will be applied to the store, distinguishes the two cases.
 pub fn begin<D: ReadDisk>(store: &mut Store, stored: &StoredIdentity, entries: &Entries<'_, D>) {
     let first: Vec<Member> = stored.initial_members.iter().map(record).collect();
     if first.is_empty() || !store.members().is_empty() {
         return;
     }
-    // A log that begins at index 1 comes from a version that did not store members. Its store must not be bootstrapped.
+    // Only an earlier release's log has an entry 1. Bootstrapping would put the store at index 1, and so skip that entry.
     let is_older = entries.first() == 1 && entries.last() > 0;
     if store.applied() == Index(0) && !is_older {
         store.bootstrap(&first);
@@ -71,7 +71,7 @@ pub fn join(
     for member in &running.members {
         let known = peer_urls(member);
         let mut reason = String::new();
-        // Names are resolved only if no URLs match as text: the name of a member that is down may not resolve.
+        // Compare peer URLs as text first, and use DNS only if none match: a stopped member's host name may not resolve.
         let equal = local.iter().find(|(_, urls)| url::are_equivalent(&known, urls));
         let found = equal.or_else(|| {
             local.iter().find(|(_, urls)| match resolver.are_same(&known, urls) {

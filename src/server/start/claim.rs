@@ -58,8 +58,8 @@ impl Claim {
                     Some(Discovery::Dns(_)) => {
                         discovery::complete(config, &Resolver::new(stop), stop)?
                     }
-                    // Without DNS discovery, find the peers by `--initial-cluster`: a discovery token works only for a new
-                    // cluster.
+                    // Without DNS discovery, a joining member finds its peers by `--initial-cluster`: `--discovery-token` works
+                    // only for a new cluster.
                     _ => None,
                 };
                 let config = found.as_ref().unwrap_or(config);
@@ -107,15 +107,15 @@ fn of_new_cluster(
 ) -> Result<StoredIdentity, RunError> {
     let mut fresh = bootstrap::of_new_cluster(config);
     if let Some(Discovery::Dns(_)) = config.discovery {
-        // With DNS discovery a member knows only its own name, but all stores must start equal. So clear the members' names,
-        // which they publish later.
+        // All members must start with the same member list, but with DNS discovery each knows only its own name. So clear all
+        // names: each member publishes its own later.
         fresh.initial_members.iter_mut().for_each(|member| member.name.clear());
     }
     let own = MemberId(fresh.member_id);
     if config.initial_cluster.members.len() == 1 {
         return Ok(fresh);
     }
-    // Refuse to bootstrap again if a running member has seen this one start before. If none responds, go on.
+    // This member has no data, so refuse to start if a peer reports that it has run before. If no peer responds, go on.
     match discovery::members(config, certificates, stop) {
         Ok(running) if running.cluster.0 == fresh.cluster_id && running.has_started(own) => {
             Err(RunError::AlreadyBootstrapped(own))

@@ -24,8 +24,8 @@ use crate::server::data_dir::{
 use crate::server::listeners::certificates;
 use crate::server::repair::known::{Known, MEMBERS};
 
-/// Chooses the data directory if `--data-dir` is not given. etcd's default `NAME.etcd` is used if it exists or this binary is
-/// called `etcd`, unless Urd's default has a member.
+/// Chooses the data directory if `--data-dir` is not given. Urd's default directory wins if it holds a member's data. Otherwise
+/// etcd's default, `NAME.etcd`, is used if it exists or this binary is called `etcd`.
 pub fn with_data_dir(config: &Config) -> Config {
     let mut config = config.clone();
     if config.is_data_dir_given {
@@ -77,15 +77,15 @@ pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirErr
     }
 }
 
-/// Creates and locks the member's directories. A first start passes its identity in `fresh`; if it fails, the new directory
-/// `member` is removed again.
+/// Creates and locks the member's directories. `fresh` is the identity to store at a first start, in which case an error removes
+/// the new directory `member` again.
 pub fn create(
     config: &Config,
     data_dir: &mut DataDir,
     fresh: Option<&StoredIdentity>,
 ) -> Result<(), DataDirError> {
     if fresh.is_some() {
-        // Check again that the data directory allows a first start: it may have changed during the wait for other members.
+        // Check again that the data directory has no member's data: files may have appeared while this start waited for peers.
         check_first_start(config)?;
     }
     let created = create_directories(config, data_dir, fresh);
@@ -127,7 +127,7 @@ fn create_directories(
 /// `--wal-dir`, unless it names the default directory.
 fn outside_log(config: &Config) -> Option<&Path> {
     let default = config::log_dir(&config.state_dir(), None);
-    // Do not follow a symlink at the log's default path: its target is outside the directory `member`.
+    // Compare `--wal-dir` with the log's default path. A symlink there is not followed, since it leads out of `DATA/member`.
     let is_default = |log: &Path| match (fs::metadata(log), fs::symlink_metadata(&default)) {
         (Ok(log), Ok(default)) => (log.dev(), log.ino()) == (default.dev(), default.ino()),
         _ => false,
@@ -143,7 +143,7 @@ pub fn is_of_etcd(config: &Config, data_dir: &DataDir) -> bool {
     !has_member && (has_log || etcd_paths::data(&config.data_dir).is_some())
 }
 
-/// A path in the directory `member` with data of Urd, etcd or another program. A log of Urd in `--wal-dir` does not count.
+/// The first path in `DATA/member` that holds data of etcd, Urd or another program. `--wal-dir` is not searched.
 fn data_in_member(config: &Config) -> Result<Option<PathBuf>, DataDirError> {
     let (member, state) = (config.data_dir.join(MEMBER), config.state_dir());
     let of_urd = Some(state).filter(|state| names(state).next().is_some());
@@ -167,7 +167,8 @@ fn check_first_start(config: &Config) -> Result<(), DataDirError> {
     let (log, tree) = (config::log_dir(&state, None), config.tree_dir());
     let own = Some(tree).filter(|tree| tree.join(CHECKPOINT_FILE).exists());
     let own = own.or(Some(log).filter(|log| has_log(log)));
-    // Files in an earlier release's layout block a first start, unless the move to `member/urd` left them on a mount point.
+    // Earlier releases kept their files directly in the data directory. Such files prevent a first start, unless they are
+    // leftovers: an upgrade moves the files to `member/urd`, but cannot move a mount point.
     let flat = flat::data(data_dir, config.wal_dir.as_deref());
     if let Some(directory) = own.or(flat.filter(|_| !flat::was_moved(data_dir))) {
         return Err(DataDirError::LogWithoutIdentity(directory));
@@ -208,7 +209,7 @@ fn find_log(config: &Config, state: &Path) -> Result<(), DataDirError> {
     };
     let has_served =
         config::tree_dir(state).join(CHECKPOINT_FILE).exists() || state.join(MEMBERS).exists();
-    // The log may be missing if an interrupted repair was replacing all files.
+    // A missing log is no error if a repair was interrupted while it replaced all of this member's files.
     let is_replaced = config::tree_dir(state).join(Marker::Replace.file_name()).exists();
     if !is_readable || !has_served || is_replaced || has_log(&directory) {
         return Ok(());
@@ -217,7 +218,7 @@ fn find_log(config: &Config, state: &Path) -> Result<(), DataDirError> {
     Err(DataDirError::NoLog { directory, other })
 }
 
-/// Sorted names of the files that keep a restore from using `data_dir`. Leftovers of a removed `member` do not count.
+/// Sorted names of the files that block a restore to `data_dir`. A deleted member's lock, certificates and links are left out.
 pub fn of_target(data_dir: &Path) -> Result<Vec<String>, DataDirError> {
     let mut found = entries(data_dir)?;
     let has_member = !entries(&data_dir.join(MEMBER)).is_ok_and(|names| names.is_empty());
@@ -230,7 +231,7 @@ pub fn of_target(data_dir: &Path) -> Result<Vec<String>, DataDirError> {
     Ok(found)
 }
 
-/// Sorted names of the files in `wal_dir` that block a restore to `data_dir`. The log of `data_dir`'s former member does not.
+/// Sorted names of the files in `wal_dir` that block a restore to `data_dir`. A log that belonged to `data_dir` is left out.
 pub fn of_target_log(data_dir: &Path, wal_dir: &Path) -> Result<Vec<String>, DataDirError> {
     let mut found = entries(wal_dir)?;
     if log_owner::is_from(wal_dir, data_dir) {

@@ -64,8 +64,8 @@ pub fn members(
     ask(config, identity, stop)
 }
 
-/// Requests the list of members for a member that has joined and has no data yet. It waits for the others, since all members may
-/// be starting at the same time.
+/// Requests the member list from the peers, when this member has joined a cluster but has no data yet. Retries until a peer
+/// responds, since all members may be starting at the same time.
 ///
 /// # Errors
 /// `--initial-cluster` has no other member, or a signal ended the start.

@@ -21,7 +21,8 @@ use crate::system::stop::{POLL_INTERVAL, Stop};
 /// Time after which a member that is still starting begins to answer health probes: half of Kubernetes' default probe timeout.
 const DELAY: Duration = Duration::from_millis(500);
 
-/// Longest wait for open probe connections before the log shard takes the listeners. An idle connection causes the full wait.
+/// How long open health probe connections get to finish when the startup thread passes `--listen-metrics-urls` to the log shard.
+/// An idle connection delays the start by this whole time.
 const GRACE: Duration = Duration::from_millis(250);
 
 /// A thread that answers health probes while the member starts. Dropping this blocks until the thread has closed its listeners.
@@ -82,7 +83,7 @@ async fn serve(
     drop(accepting);
     // Let the task of the last accepted connection run, so that the connection counts as open.
     yield_now().await;
-    // Give open connections time to finish before the drain, which would close those whose request is still unread.
+    // Let open probe connections finish first: `drain` would close those whose request has not been read yet.
     or(connections.drained(), sleep(grace)).await;
     connections.drain();
     or(connections.drained(), sleep(POLL_INTERVAL)).await;

@@ -59,7 +59,7 @@ impl FirstFlags {
         }
     }
 
-    /// Warnings about `--name` and `--initial-...` flags that disagree with `members`. For a member that has been in a quorum.
+    /// Warnings about `--name` and `--initial-...` flags that disagree with `members`. Call it once the member had a quorum.
     pub fn warnings(&self, own: MemberId, members: &[Member]) -> Vec<String> {
         let mut warnings = Vec::new();
         if let Some(own) = members.iter().find(|member| member.id == own.0) {
@@ -88,8 +88,8 @@ impl FirstFlags {
         warnings
     }
 
-    /// For a member that has never been in a quorum: a warning if its `--initial-...` flags differ from those of its first start,
-    /// which still apply and may be the cause.
+    /// A warning for a member that has never been in a quorum, if its `--initial-...` flags have changed since its first start.
+    /// The first start's values still apply, and may be why it finds no quorum.
     pub fn warning_without_quorum(&self) -> Option<String> {
         let difference = self.difference.as_ref()?;
         Some(format!(

@@ -212,7 +212,7 @@ fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<End, RunE
     Ok(ended)
 }
 
-/// Starts the executor of shard `id` on its CPU. The executor reports its progress for the watchdog.
+/// Starts the executor of shard `id` on its CPU. It records when it last ran, so that a hang trips systemd's watchdog.
 fn spawn_shard<T: Future<Output = ()> + 'static>(
     name: &str,
     id: usize,

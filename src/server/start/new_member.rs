@@ -80,7 +80,7 @@ pub fn check_place(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Error>
 pub struct NewMember {
     target: Target,
     building: PathBuf,
-    /// The lock that keeps other processes out of the build directory.
+    /// The lock that keeps other processes out of the temporary directory in which the data directory is built.
     lock: DataDir,
 }
 
@@ -92,7 +92,7 @@ impl NewMember {
     pub fn begin(target: Target) -> Result<Self, Error> {
         check_place(&target.data_dir, target.wal_dir.as_deref())?;
         let place = &target.data_dir;
-        // Build inside `member` or the data directory if it exists: it may be a mount point, which a rename cannot replace.
+        // If `DATA_DIR/member` or `DATA_DIR` exists, build inside it: it may be a mount point, which a rename cannot replace.
         let building = match [&place.join(MEMBER), place].into_iter().find(|path| path.exists()) {
             Some(existing) => existing.join(".incomplete"),
             None => {
@@ -158,8 +158,8 @@ impl NewMember {
         self.finish_with(Some(store), &hard_state, &[])
     }
 
-    /// Completes the data directory of a member that stays in its cluster. `entries` are the log after the last entry that
-    /// `store` has applied. Without a store, the member joins the cluster at its start.
+    /// Completes the data directory of a member of an existing cluster. `entries` are the raft entries that `store` has not
+    /// applied yet. If `store` is `None`, the member starts without data, like one that joins the cluster.
     ///
     /// # Errors
     /// For example, the disk is full.
@@ -179,12 +179,13 @@ impl NewMember {
             log_owner::remove(&built_log);
         }
         written?;
-        // An error is ignored: the first start creates the links for etcd's scripts again, and warns if it cannot.
+        // Link `member/snap/db` and `member/wal` for scripts that expect etcd. On an error, the first start retries and warns.
         etcd_paths::fill(&self.target.data_dir, self.target.wal_dir.as_deref()).ok();
         Ok(())
     }
 
-    /// Where to write the new log: in the temporary directory if the final rename moves it into place, otherwise in `--wal-dir`.
+    /// Where to write the new log: in the temporary data directory, or directly in `--wal-dir` if renaming the temporary
+    /// directory would not bring the log there.
     fn log_directory(&self) -> PathBuf {
         let Some(wal_dir) = &self.target.wal_dir else {
             return log_dir(&self.lock.state_dir(), None);
@@ -195,7 +196,7 @@ impl NewMember {
         }
     }
 
-    /// Whether the build directory is inside the data directory, because that existed already.
+    /// Whether the new member's files are built inside `--data-dir`, which already existed, instead of beside it.
     fn is_within(&self) -> bool {
         self.building.starts_with(&self.target.data_dir)
     }
@@ -232,7 +233,7 @@ impl NewMember {
         Ok(())
     }
 
-    /// Renames the build directory to the data directory, or only its `member/urd` if the data directory exists.
+    /// Renames the finished temporary directory to `--data-dir`. If that exists, moves only `member/urd` into it.
     fn install(&self) -> Result<(), Error> {
         let place = &self.target.data_dir;
         let rename = |from: &Path, to: &Path| {

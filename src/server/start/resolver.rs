@@ -116,7 +116,7 @@ impl Resolver {
             return Err(reason.to_owned());
         }
         tracing::warn!(reason, "a peer URL does not resolve yet, trying again");
-        // An error means that a signal has ended the pause. Ignore it: the next lookup fails for the same reason.
+        // Sleep. Ignore the error of a shutdown signal: the next DNS lookup sees the signal too, and fails.
         self.stop.retry(RETRY.min(left), || None::<()>).ok();
         Ok(())
     }

@@ -28,7 +28,8 @@ pub fn run(config: &Config, certificate: &Arc<Identity>, stop: &Stop) -> Result<
     let Some(restore) = config.restore.clone() else { return Ok(()) };
     let failed = |error: &dyn std::error::Error| RunError::Restore(error.to_string());
     let place = restore.place.clone();
-    // List the archive before asking the peers: if none of them has started by then, the listing has no uploads of theirs.
+    // List the archive first, and then ask the peers whether the cluster already runs. If it does not, the listing cannot contain
+    // files that the restored cluster has uploaded.
     let open = move || Source::open(Path::new(&restore.place), restore.identity.as_deref());
     let source = stop.unless_set(PATIENCE, open)?.ok_or(RunError::Stopped)?;
     let running = discovery::members(config, certificate, stop).ok();

@@ -63,7 +63,7 @@ pub fn run(
             Ok(Report::Stopping) if stop.is_set() && !stop.is_signalled() => {}
             Ok(Report::Stopping) => {
                 if !stop.is_set() {
-                    // The process will end successfully, so the service manager must see a successful start first.
+                    // A removed member exits successfully. Report it ready first, or systemd may count a failed start.
                     manager.ready("removed from the cluster");
                 }
                 manager.stopping("answering calls in flight");

@@ -73,7 +73,7 @@ impl Revert {
         Self { files: Files::new(data_dir, wal_dir) }
     }
 
-    /// Completes an interrupted revert or take-over. Returns whether the directory has etcd's data now.
+    /// Completes an interrupted conversion between etcd's and Urd's files. Returns whether the data directory is etcd's now.
     ///
     /// # Errors
     /// A file cannot be moved.
@@ -101,7 +101,7 @@ impl Revert {
         Ok(self.files.reverted())
     }
 
-    /// Whether the files kept from etcd have the member's term, vote and last entry, so that etcd can simply get them back.
+    /// Whether the member's term, vote and last entry still match etcd's original files, which can then be restored as they are.
     fn is_unchanged(&self, member: &Member) -> bool {
         let Member { identity, hard_state, store, tail } = member;
         let applied = Position { index: store.applied().0, term: store.term().0 };

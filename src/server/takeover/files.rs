@@ -101,9 +101,10 @@ impl Files {
         remove(&self.building())
     }
 
-    /// Moves etcd's files aside, and the converted member to `member/urd`.
+    /// Moves etcd's files aside, and the data that were converted from them to `member/urd`.
     pub(super) fn switch_to_urd(&self) -> Result<(), DataDirError> {
-        // Remove the files of an earlier take-over first: after a kill, a start would conclude that etcd's files are moved.
+        // First remove the leftovers of an earlier take-over. If this one is interrupted, the next start would mistake an old
+        // `member/etcd/snap` for proof that etcd's current files were moved there.
         let earlier = self.kept_logs().chain([self.kept(), self.reverted(), self.exported()]);
         earlier.into_iter().try_for_each(|path| remove(&path))?;
         make_private(&self.kept())?;
@@ -118,7 +119,7 @@ impl Files {
             .map_err(|source| io_error("create a directory in", &self.snap(), source))?;
         let default = self.default_log();
         if etcd_paths::has_log(&default) && !flat::contains(&default, self.wal_dir.as_deref()) {
-            // An error is ignored: a mount point cannot be renamed, and its files move to its subdirectory `.etcd` instead.
+            // Renaming `member/wal` fails if it is a mount point. Ignore that: its files then move to its subdirectory `.etcd`.
             rename(&default, &self.kept().join("wal")).ok();
         }
         for log in self.wal_dir.iter().chain([&default]) {
@@ -170,7 +171,7 @@ impl Files {
         self.remove_exported()
     }
 
-    /// Changes the owner of a file that root has created to the owner of `member`, so that etcd can open it.
+    /// If root has created `path`, gives it to the owner of the directory `member`, so that an etcd without root can open it.
     fn give_to_owner(&self, path: &Path) -> Result<(), DataDirError> {
         let give = || {
             let (member, file) = (fs::metadata(&self.member)?, fs::symlink_metadata(path)?);

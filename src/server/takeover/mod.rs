@@ -68,7 +68,7 @@ use crate::system::stop::Stop;
 /// The text that the log and failed health probes show while etcd's data are converted.
 pub(super) const STATUS: &str = "taking over the data of etcd";
 
-/// Free space for the two small segments that the log has after a start, and for the first checkpoints.
+/// Disk space that the conversion of etcd's data leaves free for Urd's first two small log segments and its first checkpoints.
 const SPARE_BYTES: u64 = 16 << 20;
 
 /// Finishes moving files if a process was killed while it swapped etcd's for Urd's, or swapped them back (`urdutl revert`).
@@ -85,7 +85,7 @@ pub(super) struct TakeOver<'a> {
 }
 
 impl<'a> TakeOver<'a> {
-    /// Locks etcd's database. Waits for a while if an etcd has it, since a stop takes some time.
+    /// Locks etcd's database. If an etcd still holds the lock, waits for a while, since that etcd may be shutting down.
     pub(super) fn open(config: &'a Config, stop: &Stop) -> Result<Self, RunError> {
         let files = Files::new(&config.data_dir, config.wal_dir.as_deref());
         let (path, state) = (files.snap().join("db"), config.state_dir());
@@ -196,7 +196,8 @@ impl<'a> TakeOver<'a> {
         Ok(member.finish_with(Some(store), &hard_state, &entries)?)
     }
 
-    /// Free bytes that the converted store may take. Its size is not known in advance: etcd's file may be mostly free pages.
+    /// Free disk space that the conversion of etcd's data may fill. The space that it needs cannot be checked in advance, because
+    /// etcd's database file may consist mostly of free pages.
     fn usable_bytes(&self) -> Result<u64, Error> {
         let log = self.config.wal_dir.as_deref().filter(|log| log.exists());
         let needed = u64::from(limits::SEGMENT_BYTES) + SPARE_BYTES;
@@ -218,7 +219,7 @@ impl<'a> TakeOver<'a> {
         self.files.remove_building().ok();
         let path = self.files.member.clone();
         let (free, needed) = (free_bytes(&path), self.database.database_bytes() + self.reserve());
-        // Report a need above the free space even if etcd's database would fit: many small keys take more space in Urd.
+        // The size of etcd's database underestimates Urd's need for many small keys, so make `needed` exceed `free` in any case.
         Error::NoSpace { path, free, needed: needed.max(free + self.reserve()) }
     }
 }

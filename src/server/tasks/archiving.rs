@@ -76,7 +76,7 @@ pub fn start(
     Ok(Some(started.map_err(failed)?))
 }
 
-/// Opens the archive's directory. The outer error ends the start; the inner one may be temporary.
+/// Opens the archive's directory. The outer error aborts the member's startup. The inner one may be temporary, and is retried.
 fn open(
     directory: &Path,
     owner: Owner,

@@ -24,8 +24,8 @@ use crate::server::shard::Shard;
 /// Sets up the connection to the etcd of `--migrate-from`.
 ///
 /// # Errors
-/// A certificate or the password cannot be read. If the member has the file `migrated`, this is only a warning: neither is
-/// needed after a migration.
+/// A certificate or the password cannot be read. If the marker file `migrated` shows that a migration has begun
+/// earlier, this is only a warning: the credentials are not needed once it is finished.
 pub fn connect(config: &Config) -> Result<Option<Client>, RunError> {
     let Some(source) = &config.migrate_from else { return Ok(None) };
     match Client::start(source) {
@@ -66,7 +66,7 @@ fn check(migration: &Migration, view: &View, data_dir: &Path) -> Result<(), RunE
             return Ok(());
         }
         if is_empty(view) {
-            // Create the file `migrated` durably: without it, a start with `--migrate-from` is refused after the migration.
+            // A migration begins: create the marker file `migrated`. Without it, later starts refuse `--migrate-from`.
             let synced = fs::File::create(&mark)
                 .and_then(|file| file.sync_all())
                 .and_then(|()| fs::File::open(data_dir)?.sync_all());

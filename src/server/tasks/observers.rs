@@ -27,7 +27,7 @@ impl Observers {
     ) -> Result<Option<Self>, RunError> {
         let begin = || {
             let cpus = cpus.to_vec();
-            // Ignore a failure to lower the priority of the audit and trace threads: they also work at that of the shards.
+            // Ignore a failure to lower the priority of the audit and trace threads: they then run at normal priority.
             move || drop(runtime::make_background(&cpus))
         };
         let monitoring = &config.monitoring;

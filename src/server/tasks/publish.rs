@@ -29,8 +29,8 @@ pub fn is_published(published: &Published, own: &Member) -> bool {
         .is_some_and(|member| member.name == own.name && member.client_ur_ls == own.client_ur_ls)
 }
 
-/// Proposes this member's name and client URLs (`own`) whenever the list of members has others, until clients are served. Once is
-/// not enough: while the member starts, it may apply older entries with the name of an earlier start.
+/// While this member starts, proposes its name and client URLs (`own`) whenever its record in the member list differs. One check
+/// is not enough: entries that it applies while it catches up may set the name of an earlier start.
 pub async fn run(shard: Rc<Shard>, own: Member) {
     while shard.is_starting() {
         let published = shard.published();

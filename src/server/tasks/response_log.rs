@@ -6,7 +6,8 @@ use crate::rpc::reply::{Respond, callback};
 pub fn log_response(what: &'static str) -> Box<dyn Respond> {
     callback(move |response| match response {
         Ok(_) => tracing::debug!("done: {what}"),
-        // A failed proposal is harmless, since its task checks again later. A client did the same first, or the leader changed.
+        // A failure is harmless: the proposing task checks later whether its compaction or alarm is still needed. Usual causes
+        // are a leader change, or a client that made the same request first.
         Err(status) => tracing::debug!("did not {what}: {}", status.message),
     })
 }

@@ -319,7 +319,7 @@ impl Editor<'_> {
     fn write_user(&mut self, record: &authpb::User) {
         let bytes = Bytes::from(record.encode_to_vec());
         self.engine.insert(&keys::user(&record.name), &bytes);
-        // Decode the user from the new bytes: the fields of `record` may keep the whole raft entry in memory.
+        // Build the cached user from a fresh copy: `record` may point into the raft entry's buffer, and keep all of it in memory.
         let user = User::decode(&record.name, bytes);
         self.auth_mut().set_user(user.expect("invariant: a request's names are UTF-8"));
     }

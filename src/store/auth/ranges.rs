@@ -52,7 +52,7 @@ impl PartialOrd for End {
     }
 }
 
-/// Disjoint, not adjacent, non-empty ranges of keys, in order.
+/// The keys that permissions cover, as sorted, non-empty ranges that neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ranges(Vec<(Bytes, End)>);
 

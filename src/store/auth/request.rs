@@ -56,8 +56,8 @@ pub struct Authenticate {
     pub revision: u64,
 }
 
-/// The response to any auth request. Its encoding equals that of each response type of etcd. The api adds the token to the
-/// response to a login.
+/// The response to any auth request in the log. It has only a header, so it decodes as any of etcd's auth response types. For a
+/// login, the API layer adds the token.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Response {
     #[prost(message, optional, tag = "1")]
@@ -81,7 +81,7 @@ pub enum Change {
     Disabled,
 }
 
-/// Prints a change without its token.
+/// Leaves the token of a login out of the debug output, because it is a secret.
 impl fmt::Debug for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -120,7 +120,7 @@ impl AuthRequest {
     }
 }
 
-/// Prints only the name, because a request may hold a password hash or a token.
+/// Prints only the kind of the request, because its fields may hold a password hash or a token.
 impl fmt::Debug for AuthRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())

@@ -332,8 +332,8 @@ impl Auth {
     }
 
     /// Checks that the caller may read a range of keys. `Ok` while authentication is disabled. Fails with
-    /// [`Rejected::PermissionDenied`], with [`Rejected::UserNameEmpty`] without a caller, or with
-    /// [`Rejected::AuthOldRevision`] if the caller's revision is not that of this state.
+    /// [`Rejected::PermissionDenied`], with [`Rejected::UserNameEmpty`] without a caller, or with [`Rejected::AuthOldRevision`]
+    /// if the caller was authenticated at another auth revision than the current one.
     pub fn check_range(
         &self,
         caller: Option<&Caller>,

@@ -146,8 +146,8 @@ impl Store {
         self.compact_source(request.raised)
     }
 
-    /// Whether a migration is copying its source's snapshot. Compacted changes are not removed meanwhile: a deletion could be
-    /// removed while an older version of its key stays, and the key would reappear.
+    /// Whether a migration is copying its source's snapshot. Compaction waits meanwhile: on an incomplete copy it could remove a
+    /// tombstone while an older version of the key stays, and the deleted key would reappear.
     pub(crate) fn is_copying(&self) -> bool {
         self.mirror().is_some_and(|mirror| mirror.phase() == Phase::Copying)
     }
@@ -173,7 +173,7 @@ impl Store {
         {
             return Err(Rejected::NotEmpty);
         }
-        // Reset the engine's history: even an empty store may have a compacted revision, and the copy begins before it.
+        // Clear the history first: even an empty store may have been compacted, and copied changes may precede that revision.
         self.remove_changes();
         self.lease_changes.push(LeaseChange::Replaced);
         let Begin { cluster_id } = request;
@@ -191,14 +191,16 @@ impl Store {
         mirror.snapshot_compacted = compacted;
         mirror.source_revision = mirror.source_revision.max(revision);
         if self.state.meta.revision > Revision(mirror.revision.max(1)) {
-            // The migration restarts its copy. Raise the revision and compact, so that watchers learn that they missed changes.
+            // The store was cleared to copy the source again. Advance to the revision and the compacted revision of the source's
+            // snapshot, so that watchers that missed changes get a compaction error.
             self.state.meta.revision = self.state.meta.revision.max(Revision(revision));
             self.compact_source(compacted)?;
         }
         Ok(())
     }
 
-    /// Validates copied key changes, and advances the migration. Returns them for writing once their revision is complete.
+    /// Validates key changes from a migration's source, records the progress, and returns the changes to write. Those of a
+    /// revision that spans several requests are kept back until its last request.
     fn take_changes(
         &mut self,
         mirror: &mut Mirror,
@@ -307,7 +309,7 @@ impl Store {
         self.compact_source(mirror.snapshot_compacted)
     }
 
-    /// Compacts to the source's compacted revision: the source's snapshot lacks the superseded changes before it.
+    /// Compacts to `revision`, at which the migration's source was compacted: the history copied from before it is incomplete.
     fn compact_source(&mut self, revision: i64) -> Result<(), Rejected> {
         self.started_compaction = self.started_compaction.max(Revision(revision));
         self.compact_to(revision)
@@ -349,8 +351,8 @@ impl Store {
         Ok(())
     }
 
-    /// Removes the data that a migration has copied. Of several `Clear` requests, the first already removes all keys, since
-    /// nobody reads them before the last.
+    /// Removes the data that a migration has copied. The leader proposes this as a series of `Clear` requests. The first may
+    /// already remove all keys, since clients cannot read during the series. The last also removes the leases.
     fn clear_copy(&mut self, mirror: &mut Mirror, request: Clear) -> Result<(), Rejected> {
         if !matches!(mirror.phase(), Phase::Copying | Phase::Following) {
             return Err(Rejected::MirrorMismatch);

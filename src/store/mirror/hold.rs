@@ -15,7 +15,7 @@ use crate::keys::HOLD_KEY;
 /// The record that keeps the leases copied from etcd from expiring after a migration, while etcd may still renew them.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Hold {
-    /// The id of the etcd cluster from which the held leases were migrated.
+    /// The id of the etcd cluster from which the leases were migrated, and which may still renew them.
     #[prost(uint64, tag = "1")]
     pub cluster_id: u64,
     /// Raft index of the entry that ended the migration.
@@ -25,7 +25,7 @@ pub struct Hold {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Release {
-    /// Ids of leases that have expired at etcd, and so may expire in this cluster. Unknown or released ones are ignored.
+    /// Ids of migrated leases that have expired at etcd, and so may now expire here. Unknown or repeated ids are ignored.
     #[prost(int64, repeated, tag = "1")]
     pub leases: Vec<i64>,
     /// Allows all leases that came from etcd to expire.

@@ -42,7 +42,7 @@ pub struct Mirror {
     pub cluster_id: u64,
     #[prost(enumeration = "Phase", tag = "2")]
     pub phase: i32,
-    /// All changes up to this revision are copied. 0: none; negative while data of an earlier copy are removed.
+    /// The source's changes are copied up to this revision. 0: none yet. Negative while the copy is cleared to start over.
     #[prost(int64, tag = "3")]
     pub revision: i64,
     #[prost(int64, tag = "4")]
@@ -93,7 +93,7 @@ pub enum Step {
     /// Begins a migration. The store must be empty.
     #[prost(message, tag = "1")]
     Begin(Begin),
-    /// Announces the revisions of the source cluster's snapshot from which the following key changes are copied.
+    /// Begins to copy a snapshot of the source cluster: records its newest and its compacted revision. Its keys follow.
     #[prost(message, tag = "2")]
     Snapshot(Snapshot),
     #[prost(message, tag = "3")]
@@ -120,7 +120,7 @@ pub enum Step {
     /// Records that compactions, leases and users match the source's. Changes of keys may still be missing.
     #[prost(message, tag = "11")]
     Settled(Settled),
-    /// Lets leases that were kept alive after the migration expire. Needs `Feature::MigrationHold`.
+    /// Lets copied leases expire, which they cannot do right after a migration. Needs `Feature::MigrationHold`.
     #[prost(message, tag = "12")]
     Release(Release),
     /// Ends the migration without contacting the source cluster. Needs `Feature::Failover`.
@@ -173,8 +173,8 @@ pub struct Snapshot {
 }
 
 impl Mirror {
-    /// Whether the copying can continue with `snapshot`: no missing change was compacted there. Otherwise the copied data must
-    /// be [cleared](Step::Clear) first.
+    /// Whether copying can resume from the source's new `snapshot`: true unless the source has compacted changes that are not
+    /// copied yet. If false, the copied data must be [cleared](Step::Clear) first.
     pub fn can_continue_from(&self, snapshot: Snapshot) -> bool {
         let is_cleared = self.revision == 0;
         let is_same = snapshot.compacted <= self.snapshot_compacted;
@@ -200,8 +200,8 @@ pub struct Changes {
     /// The revision continues in the next entry. Readers see it once it is complete.
     #[prost(bool, tag = "5")]
     pub has_more: bool,
-    /// A piece of a change that is too large for one entry. Only with `has_more`, and without `changes`. The pieces of a
-    /// revision together are the encoding of a [`Changes`] with plain values. Needs `Feature::MigrationHold`.
+    /// A fragment of an encoded [`Changes`] with uncompressed values, used when a single key change is too large for one raft
+    /// entry. If set, `has_more` must be true and `changes` empty. Needs `Feature::MigrationHold`.
     #[prost(bytes = "bytes", tag = "6")]
     pub piece: bytes::Bytes,
 }
@@ -258,7 +258,7 @@ pub struct Leases {
     /// The source cluster's leases to create or update in the copy.
     #[prost(message, repeated, tag = "1")]
     pub set: Vec<Lease>,
-    /// Ids of leases that the source no longer has. A lease that still has keys in the copy stays, and must be listed again.
+    /// Ids of leases that the source no longer has. One that still has keys here stays until a later step repeats it.
     #[prost(int64, repeated, tag = "2")]
     pub gone: Vec<i64>,
 }
@@ -313,10 +313,11 @@ pub struct Compaction {
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Clear {
-    /// Earlier releases remove copied changes only up to this revision, to keep an entry short. This release removes all at once.
+    /// Only for earlier releases, which clear the copied data in several steps: the revision up to which this step clears.
     #[prost(int64, tag = "1")]
     pub up_to: i64,
-    /// Whether this is the last step of removing the copied data. It also removes the leases, and copying restarts at revision 0.
+    /// Whether this step completes clearing the data copied from the source: it also removes the leases, and resets the copied
+    /// revision to 0.
     #[prost(bool, tag = "2")]
     pub is_last: bool,
 }

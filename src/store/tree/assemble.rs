@@ -156,7 +156,7 @@ impl Assembly {
         Ok(())
     }
 
-    /// Consumes the next part of the stream: its header, a page or its end. False if that part has not arrived yet.
+    /// Consumes the next part of a received snapshot: its header, a page or its trailer. False if that has not arrived yet.
     fn step(&mut self) -> Result<bool, Wrong> {
         let Some(builder) = &mut self.builder else {
             let Some(header) = self.intake.take(HEADER_BYTES) else { return Ok(false) };
@@ -215,7 +215,7 @@ pub(super) fn full_set(free: PageId, version: u64) -> Vec<u8> {
     pages
 }
 
-/// The page that the stream must have next: a tree node, or the overflow pages of a long key or value.
+/// The page that must come next in a received snapshot: a tree node, or the overflow pages of a long key or value.
 #[derive(Clone, Copy)]
 enum Wanted {
     Node(PageId),
@@ -239,7 +239,7 @@ struct Frame {
     node: Box<Node>,
     /// Index of the page's cell that is being verified.
     cell: usize,
-    /// Whether the key of the current cell has been received and checked.
+    /// Whether the key at position `cell` of this B+tree page has been received and checked.
     has_key: bool,
 }
 
@@ -385,7 +385,7 @@ impl Builder {
         Ok(id)
     }
 
-    /// Determines the page that must come next in the snapshot stream, and outputs the pages whose cells are all verified.
+    /// Determines the page that must come next in the received snapshot, and queues fully verified tree pages for writing.
     fn advance(&mut self) -> Result<Option<Wanted>, Damage> {
         while let Some(frame) = self.stack.last_mut() {
             if frame.cell == frame.node.count() {
@@ -420,13 +420,14 @@ impl Builder {
         Ok(None)
     }
 
-    /// Outputs the deepest pending tree node, whose children have all arrived, under a new page id that it stores in the parent.
+    /// Finishes the tree node on top of `stack`, whose children have all arrived: gives it a new page id, queues it for writing,
+    /// and stores that id in its parent.
     fn complete(&mut self) -> Result<(), Damage> {
         let Some(Frame { page, node, .. }) = self.stack.pop() else { return Ok(()) };
         if node.kind() == Kind::Leaf {
             self.records += node.count() as u64;
         }
-        // Check the page's count of live keys against its cells. Each cell was already checked against its child.
+        // The page's total of live keys must be the sum over its entries. A branch's entries were checked against its children.
         let sum = (0..node.count()).try_fold(0_u64, |sum, at| sum.checked_add(node.weight(at)));
         ensure!(sum == Some(node.sum()), page, format!("a sum of {sum:?}"), node.sum());
         let id = self.allocate(page, 1)?;

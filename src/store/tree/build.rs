@@ -30,7 +30,7 @@ pub(crate) struct Build {
     separator: Vec<u8>,
     /// The key of the last record that was added.
     last: Vec<u8>,
-    /// The incomplete branch of each level, the lowest first.
+    /// For each level of the B+tree, lowest first: the branch page that is still being filled.
     levels: Vec<Branch>,
     /// The complete branches of the lowest level. Their parents are written after the last leaf.
     lowest: Vec<Child>,

@@ -15,7 +15,7 @@ pub struct Export {
     tree: Tree,
     /// The pages still to be sent, the next one last.
     stack: Vec<Reference>,
-    /// The bytes of the next chunk so far. After a long value they may exceed one chunk.
+    /// Exported bytes of the tree that are not sent yet. After a long value they may fill more than one chunk.
     chunk: Vec<u8>,
     /// The sequence number for the header of the exported tree's next chunk.
     number: u64,

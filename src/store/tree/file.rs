@@ -11,7 +11,7 @@ use super::layout::{PAGE_BYTES, seal, u32_at, u64_at, verify};
 
 /// The first bytes of a meta page.
 pub(super) const MAGIC: [u8; 8] = *b"urd-tree";
-/// Number of meta pages. A checkpoint's meta page is at its number modulo this.
+/// Number of meta pages in the file. Checkpoints alternate between them: checkpoint `n` uses page `n % META_PAGES`.
 pub(super) const META_PAGES: u64 = 2;
 
 /// Offsets within a meta page.
@@ -36,7 +36,7 @@ pub enum Format {
     /// The original format, which every release reads.
     #[default]
     V1 = 1,
-    /// Adds records that the first release does not know and must not ignore: users and roles, or a migration.
+    /// The checkpoint format that adds users, roles and migration state. A release that knows only `V1` must refuse such data.
     V2 = 2,
     /// The checkpoint format that extends `V2` with compressed values.
     V3 = 3,
@@ -73,7 +73,7 @@ pub struct Meta {
     pub format: Format,
     /// Counts the file's checkpoints from 1.
     pub number: u64,
-    /// The tree's version, which earlier releases raised with each publication. No page may have a higher one.
+    /// A counter that earlier releases raised each time they published the B+tree to readers. No page's version may exceed it.
     pub version: u64,
     pub root: PageId,
     /// Pages from the root to a leaf, both included.
@@ -86,8 +86,8 @@ pub struct Meta {
     pub stamp: Stamp,
 }
 
-/// The format number in meta page `place`, if a later release has written the page. That release may change all later fields.
-/// `None` also if the page's checksum matches with a known format number: then the stored number is only damaged.
+/// The format number of the meta page `page`, if it is newer than this release reads. `None` if the number is only damaged, which
+/// shows in a checksum that matches once a known number is substituted. A newer format may change all other fields.
 pub(super) fn later_format(place: PageId, page: &[u8]) -> Option<u32> {
     let format = u32_at(page, META_FORMAT_AT);
     if !page.starts_with(&MAGIC) || format <= Format::NEWEST as u32 {

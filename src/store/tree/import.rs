@@ -21,7 +21,7 @@ impl<D: Disk> Import<D> {
         Ok(Self { disk, name, file, assembly: Assembly::default(), end: BEGIN_BYTES })
     }
 
-    /// Verifies the tree's next chunk, and writes the pages that it completes. After an error the import cannot continue.
+    /// Verifies the next received chunk of a B+tree, and writes all pages that are now complete. An error ends the import.
     pub async fn write(&mut self, chunk: &[u8]) -> Result<(), Failure> {
         self.assembly.take(chunk)?;
         let pages = self.assembly.pages();

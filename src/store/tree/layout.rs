@@ -7,8 +7,8 @@ use urd_base::ids::PageId;
 use super::damage::Mismatch;
 
 pub(super) const PAGE_BYTES: usize = 4096;
-/// Size of the trailer, with page id and checksum, that ends a page in a file. Pages in memory have none: earlier releases shared
-/// them immutably in an `Arc`, whose two counters take these 16 bytes of an allocator's 4 KiB block.
+/// Size of the trailer (page id and checksum) that ends each page in a file. It equals an `Arc`'s two reference counts, so that
+/// earlier releases could keep a page without its trailer in an `Arc` of exactly 4 KiB.
 pub(super) const TRAILER_BYTES: usize = 16;
 /// The most pages that a tree may have, live and free: one tebibyte.
 pub(super) const PAGES_MAX: u64 = 1 << 28;

@@ -29,7 +29,7 @@ pub(super) struct Map {
     bytes: Bytes,
     /// The name of the mapped file, for error messages.
     name: String,
-    /// The highest valid page version. A newer page was written by a later checkpoint that is lost.
+    /// The tree version of the opened checkpoint. A page with a higher one is invalid: a later, lost checkpoint has written it.
     version_max: u64,
 }
 
@@ -80,7 +80,7 @@ impl Map {
         &self.pages(id, run_pages(len))[RUN_HEADER_BYTES..RUN_HEADER_BYTES + len]
     }
 
-    /// Verifies the page at `id`, and that it has the expected type. A lost write leaves an older page with a valid checksum.
+    /// Verifies the checksum and the type of page `id`. A checksum alone would accept the stale page that a lost write leaves.
     pub(super) fn verify_as(&self, shape: Shape, id: PageId) -> Result<(), Damage> {
         self.try_verify(id).map_err(|mismatch| mismatch.at(id))?;
         let (is_run, kind) = (shape == Shape::Run, self.header(id).kind());

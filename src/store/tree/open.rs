@@ -76,7 +76,8 @@ fn newest(map: &Map, warnings: &mut Vec<String>) -> Result<Option<Meta>, Failure
         }
     }
     match (&whole, &broken[..]) {
-        // Two broken meta pages are damage. Treat a single one as an interrupted checkpoint, whose entries are still in the log.
+        // The file is damaged if both its meta pages are invalid. One invalid page counts as an interrupted checkpoint, which
+        // loses nothing: the log still has the entries since the checkpoint before.
         (None, [_, _]) => return Err(damaged(map, 0, broken.join("; "))),
         (None, _) | (Some(_), []) => {}
         (Some(meta), _) => warnings.push(format!(
@@ -89,7 +90,7 @@ fn newest(map: &Map, warnings: &mut Vec<String>) -> Result<Option<Meta>, Failure
     Ok(whole)
 }
 
-/// Checks a meta page against a file of `end` pages. A valid checksum does not prove that Urd wrote it.
+/// Checks that a meta page's numbers are in range for a file of `end` pages: even a forged page can have a valid checksum.
 fn check_meta(meta: &Meta, end: PageId) -> Result<(), String> {
     let checkpoint = format!("checkpoint {} of {} pages", meta.number, meta.end);
     if meta.end > end {

@@ -37,11 +37,12 @@ pub(super) const CELL_BYTES_MAX: usize = USABLE_BYTES / 2 - SLOT_BYTES;
 pub(super) const LEAF_KEY_BYTES_MAX: usize = 1024;
 /// The longest separator that a branch cell holds inline. So a branch has space for at least 14 children, which bounds the depth.
 pub(super) const BRANCH_KEY_BYTES_MAX: usize = 256;
-/// Length limit of a page's common key prefix: the four key bytes in a slot must lie within the inline part of a long key.
+/// Most bytes of the prefix that a page's keys share. A slot caches the four bytes of its key that follow this prefix. They must
+/// be readable from the page, which holds only the first `KEY_PREFIX_BYTES` of a long key.
 pub(super) const COMMON_BYTES_MAX: usize = KEY_PREFIX_BYTES - HEAD_BYTES;
 const HEAD_BYTES: usize = 4;
 
-/// The split hint in a page's header has twelve bits for a cell's number.
+/// A page's header stores the number of the last inserted cell in twelve bits, so a page must have fewer than 4,096 cells.
 const _: () = assert!(USABLE_BYTES / (SLOT_BYTES + LEAF_HEAD_BYTES) < 1 << 12);
 const _: () = assert!(BODY_BYTES <= u16::MAX as usize);
 const _: () = assert!(LEAF_HEAD_BYTES + LEAF_KEY_BYTES_MAX + 64 <= CELL_BYTES_MAX);
@@ -91,7 +92,7 @@ impl Node {
         node
     }
 
-    /// Wraps bytes that `untrusted` or `map` has verified.
+    /// Wraps a page's bytes without checking them. The caller must verify them.
     pub(super) fn from_body(bytes: [u8; BODY_BYTES]) -> Node {
         Node { bytes }
     }
@@ -119,12 +120,12 @@ impl Node {
         u64_at(&self.bytes, VERSION_AT)
     }
 
-    /// The page's bytes without the trailer. Unlike in a file, there may be stale bytes between the slots and the cells.
+    /// The page's bytes without its trailer (id and checksum). Its free space may hold stale bytes; in a file it has zeros.
     pub(super) fn body(&self) -> &[u8; BODY_BYTES] {
         &self.bytes
     }
 
-    /// Appends the page to `out`, with the trailer for `id`. Zeroes any stale bytes between the slots and the cells.
+    /// Appends the page to `out` as it is stored in a file: with its free space zeroed, and a trailer with `id` and a checksum.
     pub(super) fn write(&self, id: PageId, out: &mut Vec<u8>) {
         let begin = out.len();
         let gap = self.gap();
@@ -159,7 +160,7 @@ impl Node {
         key_part(self.cell(index), self.head_bytes())
     }
 
-    /// Length of a prefix that all keys of the page share, except the first of a branch. They may share more.
+    /// Length of a prefix, not always the longest, that all keys of the page share. A branch's first key is empty and exempt.
     #[inline]
     pub(super) fn common_len(&self) -> usize {
         usize::from(self.bytes[COMMON_AT])
@@ -191,7 +192,7 @@ impl Node {
         PageId(u64_at(self.cell(index), CHILD_AT))
     }
 
-    /// Number of live user keys that cell `index` represents: those beneath a branch's child, or 0 or 1 in a leaf.
+    /// Number of live user keys in cell `index`: 0 or 1 in a leaf, and in a branch the total of that child's subtree.
     #[inline]
     pub(super) fn weight(&self, index: usize) -> u64 {
         match self.kind() {
@@ -243,7 +244,8 @@ impl Node {
         self.put_u64(end - RUN_REF_BYTES, run.0);
     }
 
-    /// Stores four bytes of the last cell's `key` in its slot. Shortens the page's common prefix if the key does not share it.
+    /// Fills the slot of the cell just appended with the four bytes of its `key` that follow the page's common key prefix.
+    /// Shortens that prefix if `key` does not share it.
     fn index_key(&mut self, key: &[u8]) {
         let (first, index) = (self.first_compared(), self.count() - 1);
         if index == first {
@@ -275,7 +277,7 @@ impl Node {
         self.put_u16(slot_at(index) + SLOT_OFFSET_AT, at);
         self.put_u16(CELLS_AT, index + 1);
         self.put_u16(HEAP_START_AT, at);
-        // Write the split hint that earlier releases expect after ascending insertions (`FORMAT.md`).
+        // Record in the header that cells were inserted in ascending order. Earlier releases use this hint to split the page.
         let (rising, falling) = (index.min(3), usize::from(index == 0));
         self.put_u16(TREND_AT, index | rising << 12 | falling << 14);
         &mut self.bytes[at..at + len]
@@ -317,7 +319,8 @@ impl Node {
     }
 }
 
-/// Four bytes of a key after the common prefix, padded with zeros. They order keys unless they are equal.
+/// The four bytes of a key that follow its page's common prefix, padded with zeros. If two keys differ in these bytes, a search
+/// can order them without reading the whole keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Head(u32);
 

@@ -49,7 +49,7 @@ pub(super) const END_BYTES: usize = 20;
 pub struct Header {
     /// The data format of the snapshot's records, which the receiving release must understand.
     pub format: Format,
-    /// The tree's version, which earlier releases raised with each publication. No page may have a higher one.
+    /// The B+tree's version: a counter that earlier releases raised for each published view. No page may have a higher version.
     pub version: u64,
     /// The id that the B+tree's root page has at the snapshot's sender.
     pub root: PageId,

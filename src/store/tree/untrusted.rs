@@ -79,7 +79,8 @@ fn branch_cell(page: PageId, bytes: &[u8]) -> Result<(), Damage> {
     Ok(())
 }
 
-/// The bytes that a key takes in its cell. Fails if a key in overflow pages does not take the fixed length.
+/// The bytes that a key takes in a page's record (`cell`). A long key, which is stored in overflow pages, must take exactly the
+/// size of its inline prefix and of the reference to those pages.
 fn key_len(page: PageId, cell: &[u8]) -> Result<usize, Damage> {
     const IN_RUN: usize = KEY_PREFIX_BYTES + RUN_REF_BYTES;
     let (is_run, len) = (cell[0] & FLAG_KEY_IN_RUN != 0, u16_at(cell, KEY_LEN_AT));
@@ -87,7 +88,8 @@ fn key_len(page: PageId, cell: &[u8]) -> Result<usize, Damage> {
     Ok(len)
 }
 
-/// Checks that the keys share the page's common prefix, and that each slot has the next four bytes of its key.
+/// Checks that each key begins with the page's common prefix, and that the page's slot array has a correct copy of the four key
+/// bytes after that prefix.
 fn check_heads(id: PageId, node: &Node) -> Result<(), Damage> {
     let common = node.common_len();
     let first = usize::from(node.kind() == Kind::Branch);
@@ -101,7 +103,7 @@ fn check_heads(id: PageId, node: &Node) -> Result<(), Damage> {
     Ok(())
 }
 
-/// Checks that the cells of a page do not overlap, and that its header has their size.
+/// Checks that the records (cells) of a page do not overlap, and that the page header's count of used bytes matches them.
 fn check_layout(id: PageId, node: &Node) -> Result<(), Damage> {
     let mut cells: Vec<(usize, usize)> =
         (0..node.count()).map(|at| (node.slot(at), node.cell_len(at))).collect();

@@ -22,11 +22,11 @@ const EXPIRATION_MIN: i64 = 946_684_800 * 1_000_000_000;
 /// Nodes whose names are in memory at once while a directory is removed.
 const REMOVED_PER_ROUND: usize = 256;
 
-/// Path of the auth node that has the value [`AUTH_IS_ENABLED`] while v2's authentication is enabled.
+/// Path of a node that is stored beside v2's users and roles. Its value is [`AUTH_IS_ENABLED`] while v2's authentication is on.
 pub const AUTH_ENABLED: &str = "/enabled";
 pub const AUTH_IS_ENABLED: &str = "true";
 
-/// The state of a paused v2 request. Removing a directory's contents, or many expired nodes, may take several calls.
+/// How far a v2 request is applied. Removing a directory's contents, or many expired nodes, may take several passes.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     /// The key prefix of a removed directory whose contents are still to be removed.

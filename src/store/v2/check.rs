@@ -75,7 +75,8 @@ fn nodes(view: &View, fault: &mut impl FnMut(String)) -> u64 {
     expiring
 }
 
-/// Checks that the table of expirations has no extra records. A count suffices: [`nodes`] has looked up the expected ones.
+/// Checks that the table of v2 expirations has exactly `expiring` records, the number of nodes with a TTL. That rules out stray
+/// records, since [`nodes`] has found the record of each such node.
 fn expirations(view: &View, expiring: u64, fault: &mut impl FnMut(String)) {
     let records = view.snapshot().cursor_at(keys::EXPIRING);
     let found = records.map_while(|(key, _)| keys::expiring_key(key)).count() as u64;

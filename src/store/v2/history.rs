@@ -15,7 +15,8 @@ use super::meta::Numbers;
 use super::path::{Path, is_hidden_below};
 use crate::view::View;
 
-/// The most old events that a new one evicts for the count limit, so that no request takes long. The byte limit may evict more.
+/// Most old events that one new event evicts while the v2 history has too many, so that no request takes long. This does not
+/// limit evictions while the history has too many bytes.
 const DROPPED_PER_EVENT: u64 = 16;
 
 /// The fields of an event that decide which watchers it matches.
@@ -93,7 +94,7 @@ pub struct Interest {
     pub path: Path,
     /// Whether the watcher also gets the events of nodes below its path.
     pub recursive: bool,
-    /// Includes nodes that are hidden below `path`, because a name begins with `_`. etcd shows their past events, but not new
+    /// Whether hidden nodes below `path` (names that begin with `_`) match too. In etcd they do for past events, not for new
     /// ones.
     pub hidden: bool,
 }
@@ -116,7 +117,7 @@ pub enum EventSearch {
     Found(Box<Event>),
     /// No event up to the newest one matches the watcher.
     NotYet,
-    /// The search has examined its maximum number of events without a match. Continue at this v2 index.
+    /// The search of the v2 history has reached its limit of events per call without a match. Continue at this v2 index.
     More(u64),
 }
 
@@ -125,8 +126,8 @@ impl View {
         self.v2().index
     }
 
-    /// The first event from index `since` on that matches `interest`, among `events_max` events. Fails with
-    /// [`ErrorCode::EventIndexCleared`] if some of them are not kept any more.
+    /// Searches up to `events_max` events from v2 index `since` on for the first that matches `interest`. Fails with
+    /// [`ErrorCode::EventIndexCleared`] if the history no longer reaches back to `since`.
     pub fn v2_event_since(
         &self,
         interest: &Interest,
@@ -146,8 +147,8 @@ impl View {
         }
     }
 
-    /// Calls `show` for the events from index `since` on, until it returns false or `events_max` were shown. Returns the next
-    /// index. Fails like [`View::v2_event_since`].
+    /// Calls `show` for up to `events_max` events from v2 index `since` on, until it returns false. Returns the index to continue
+    /// at. Fails with `EventIndexCleared` if the history no longer reaches back to `since`.
     pub fn v2_for_each_event(
         &self,
         since: u64,

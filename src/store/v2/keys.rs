@@ -10,7 +10,7 @@ const AUTH: u8 = b'2';
 
 /// The byte before each part of a path.
 const SEPARATOR: u8 = 0x00;
-/// The escape byte: it precedes the code for a [`SEPARATOR`] or an escape byte within a name.
+/// The escape byte in table keys: within a component of a v2 path, the byte `00` is stored as `01 01`, and `01` as `01 02`.
 const ESCAPE: u8 = 0x01;
 const ESCAPED_SEPARATOR: u8 = 0x01;
 const ESCAPED_ESCAPE: u8 = 0x02;
@@ -41,7 +41,7 @@ pub(super) fn content(directory: &[u8]) -> Vec<u8> {
 
 /// The exclusive upper bound of the keys of a node and its contents, given the node's key.
 pub(super) fn after(node: &[u8]) -> Vec<u8> {
-    // This upper bound is never a node's key: it ends with the escape byte, which in a key is always followed by another byte.
+    // No other node has this bound as its key: `SEPARATOR + 1` is the escape byte, and no key ends with an incomplete escape.
     [node, &[SEPARATOR + 1]].concat()
 }
 

@@ -99,7 +99,7 @@ impl fmt::Display for Path {
     }
 }
 
-/// Whether `key`, at or below `above`, is hidden there because a part below `above` begins with `_`.
+/// Whether `key` is a hidden v2 node as seen from its ancestor `above`: a path component after `above` begins with `_`.
 pub(super) fn is_hidden_below(above: &str, key: &str) -> bool {
     let rest = if above == "/" { Some(key) } else { key.strip_prefix(above) };
     rest.is_some_and(|rest| rest.contains("/_"))

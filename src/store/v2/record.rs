@@ -57,7 +57,7 @@ impl Record {
         Self::read(bytes).expect("invariant: a node's record was written here")
     }
 
-    /// Inserts the node at `path`, and its place in the table of expirations.
+    /// Stores this v2 node at `path`. A node with a TTL is also added to the table that orders nodes by expiration.
     pub(super) fn insert(&self, engine: &mut Engine, path: &str) {
         let (key, mut value) = (keys::node(path), Vec::new());
         self.write(&mut value);

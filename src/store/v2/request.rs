@@ -54,7 +54,7 @@ pub struct V2Request {
     /// How many v2 events the store keeps: the proposer's `--v2-history`. It is in the entry because members' flags may differ.
     #[prost(uint64, tag = "11")]
     pub history: u64,
-    /// The node belongs to v2's users and roles, which clients' paths cannot name.
+    /// Whether `path` is in the separate namespace that stores v2's users and roles, rather than among clients' keys.
     #[prost(bool, tag = "12")]
     pub auth: bool,
     /// The client has not authenticated as a v3 user. The request is rejected if v3 has authentication enabled and v2 has not.
@@ -64,7 +64,7 @@ pub struct V2Request {
 }
 
 impl V2Request {
-    /// The path of the node that the request changes, if the next index is `next`.
+    /// The path of the node that the request changes. `CreateInOrder` names its new node after `next`, the next v2 index.
     pub(super) fn target(&self, next: u64) -> Path {
         let path = if self.auth { Path::auth } else { Path::new };
         match self.action() {

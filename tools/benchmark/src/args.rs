@@ -144,10 +144,10 @@ pub(crate) struct RangeArgs {
     /// End of the range, exclusive
     #[arg(value_name = "END")]
     pub(crate) end: Option<String>,
-    /// Get random keys of those that `put` and `txn-put` make with the same two flags
+    /// Get random keys of those that `put` and `txn-put` make with the same --key-space-size and --key-size
     #[arg(long, conflicts_with_all = ["range-key", "paginate", "stream"], value_parser = clap::value_parser!(u64).range(1..=i64::MAX as u64))]
     pub(crate) key_space_size: Option<u64>,
-    /// Bytes of such a key
+    /// Bytes of a random key, with --key-space-size
     #[arg(long, default_value_t = 8, conflicts_with = "range-key", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) key_size: u32,
     #[command(flatten)]

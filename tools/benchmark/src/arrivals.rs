@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// A request that a client has claimed from the run's schedule.
+/// One request of a benchmark run, assigned to the client that will send it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Arrival {
     /// The request's number in the run, from 0.
@@ -19,7 +19,7 @@ pub(crate) struct Arrival {
     pub(crate) retries: u8,
 }
 
-/// A client's result of asking the schedule for a request to send: the request, a time to wait for, or the end of the run.
+/// The next step of a benchmark client: send a request, wait until one is due, or stop because the run is over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Claim {
     Taken(Arrival),
@@ -82,7 +82,7 @@ impl Arrivals {
         self.next.load(Ordering::Relaxed).min(self.total)
     }
 
-    /// The finished part of the run, from 0 to 1. Does not start the clock.
+    /// The finished fraction of the benchmark run, from 0 to 1. Calling it before the run begins does not set the start time.
     pub(crate) fn progress(&self) -> f64 {
         let elapsed_ns = self.start.get().map_or(0, |start| nanoseconds(start.elapsed()));
         let taken = self.taken() as f64 / self.total as f64;

@@ -41,7 +41,7 @@ pub(crate) enum WorkloadArgs {
     Watch(watch::WatchArgs),
     /// Benchmark watch latency: one put at a time, until all watchers have its event
     ///
-    /// The report is that of watch.
+    /// The report has the latencies of watch creations, puts and events, and from each put to its last event (all-events).
     WatchLatency(watch_latency::WatchLatencyArgs),
     /// Benchmark serializable gets while watchers catch up from an old revision
     WatchGet(watch_get::WatchGetArgs),
@@ -92,7 +92,7 @@ impl WorkloadArgs {
         }
     }
 
-    /// Whether the workload only repeats one independent unary call, a put or a plain range, and so needs no `Scenario`.
+    /// Whether all requests of the workload are independent unary calls of one kind: puts, or ranges without pages or streaming.
     pub(crate) fn is_alike(&self) -> bool {
         match self {
             WorkloadArgs::Put(_) => true,

@@ -38,8 +38,8 @@ pub(crate) async fn log_in(
     Err(format!("--user: no endpoint responds{reasons}"))
 }
 
-/// Finds the leader. Also returns the endpoints of all members: first `given`, which may be the only way to reach a member, then
-/// the client URLs from MemberList.
+/// Finds the leader, and also returns the endpoints of all members. Those in `given` come first, because the client URLs from
+/// MemberList may be unreachable from here.
 pub(crate) async fn leader(
     given: &[Endpoint],
     tls: &ClientTls,

@@ -23,8 +23,8 @@ use urd_tools::runtime::Timer;
 /// Pause before a failed request or connection is tried at another member. Short compared with an election.
 pub(crate) const PAUSE: Duration = Duration::from_millis(20);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
-/// A connection with open calls that receives nothing for this time has failed. etcd itself ends a request after 7 s,
-/// with a more precise error.
+/// A connection with open calls counts as failed after receiving nothing for this long. It exceeds etcd's request timeout of 7 s,
+/// so that etcd's more precise error arrives first.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(8);
 /// Timeout of a request whose connection still receives data. Kubernetes' API servers have the same timeout.
 pub(crate) const REQUEST_MAX: Duration = Duration::from_secs(60);

@@ -59,7 +59,7 @@ pub(crate) struct Load {
 /// One of the `--conns` connections with its clients. A line outlives reconnections; its current connection is a `Link`.
 struct Line {
     plan: LinePlan,
-    /// Requests that this connection's clients have claimed from the schedule and not sent yet.
+    /// Requests that are due and assigned to this connection's clients, but not sent yet.
     queue: RefCell<VecDeque<Arrival>>,
     waker: RefCell<Option<Waker>>,
     /// Reconnecting has failed, so the connection's clients get no further requests.
@@ -68,7 +68,7 @@ struct Line {
     dial: RefCell<Dial>,
     /// Whether a failed call is to be retried at another member, so that no more calls start on this connection.
     leaving: Cell<bool>,
-    /// The server refuses the token: start no calls before there is a new one.
+    /// Whether the connection's auth token has expired, so that no call may start before a new login.
     expired: Cell<bool>,
     /// Since when the connection has had open calls without receiving anything. Only tracked with `--survive-failover`.
     silent_since: Cell<Option<Instant>>,
@@ -172,7 +172,7 @@ impl Load {
         self.record.replace(Record::new())
     }
 
-    /// Claims the next request for a client of connection `nth`. The client becomes idle if no request is due yet.
+    /// Queues the benchmark's next request for a client of connection `nth`. With `--rate`, the client idles if none is due yet.
     fn next(&self, nth: usize, now_ns: u64) {
         match self.arrivals.claim(now_ns) {
             Claim::Taken(request) => self.lines[nth].queue.borrow_mut().push_back(request),
@@ -348,7 +348,7 @@ impl Load {
         }
     }
 
-    /// Fails the open calls of a lost connection, or sends them again if `survives`.
+    /// Counts the open calls of a lost connection as failed, or, if `survives`, queues them for a retry at another member.
     fn fail(
         &self,
         nth: usize,
@@ -368,7 +368,7 @@ impl Load {
         }
     }
 
-    /// Counts a tolerated error, and queues its request for a retry at another member unless the run's duration is over.
+    /// Counts an error that `--survive-failover` tolerates, and queues `request` for another member unless `--duration` is over.
     fn ask_again(&self, nth: usize, request: Arrival, now_ns: u64, error: String) {
         self.record.borrow_mut().survived(now_ns, error);
         match self.arrivals.is_past(now_ns) {
@@ -411,7 +411,7 @@ impl Load {
                 }
             }
             let received = link.transport.poll_receive(cx, &mut link.connection);
-            // Record the responses that were complete, even if the read failed.
+            // Record the calls that have finished, even if reading from the socket has just failed.
             link.connection.take_finished(&mut finished);
             if !finished.is_empty() {
                 link.finished += finished.len() as u64;

@@ -161,7 +161,7 @@ fn failover(
     endpoints: &[Endpoint],
     paths: &[&'static str],
 ) -> Result<FailoverPlan, String> {
-    // Skip endpoints whose host name does not resolve, as that of a stopped member may not. Fail only if none resolves.
+    // Skip endpoints whose host name does not resolve: a stopped member may have no DNS record. Fail only if none resolves.
     let place = |endpoint: &Endpoint| Ok((endpoint.clone(), dial(cli, endpoint, paths)?));
     let (known, unknown): (Vec<_>, Vec<_>) =
         endpoints.iter().map(place).partition(|place: &Result<_, String>| place.is_ok());

@@ -24,7 +24,7 @@ pub(crate) struct Workload {
 /// How the keys of the requests are chosen.
 #[derive(Clone, Debug)]
 struct Keys {
-    /// Offset of the key in the encoded request. The key begins with its number as a varint.
+    /// Offset of the key in the encoded request. For each request, a number from the key space is written there as a varint.
     begin: usize,
     space: u64,
     order: Order,

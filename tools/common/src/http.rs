@@ -20,7 +20,8 @@ pub fn get(endpoint: &str, tls: &ClientTls, path: &str) -> Result<Answer, Error>
     send(endpoint, tls, HttpRequest::new("GET", path), DEFAULT)
 }
 
-/// Sends a request with the tools' `User-Agent`, and reads the whole response. The text of an error fits into a sentence.
+/// Sends a request with the tools' `User-Agent`, and reads the whole response. An error's text is just its cause, such as
+/// `connection refused`, for use within a longer message.
 pub fn send(
     endpoint: &str,
     tls: &ClientTls,

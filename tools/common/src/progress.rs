@@ -8,7 +8,7 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_millis(200);
 const WIDTH: usize = 40;
 
-/// A progress bar, which is shown until this is dropped. `None` without a terminal.
+/// A progress bar on stderr, shown until this value is dropped. Holds `None`, and shows nothing, if stderr is not a terminal.
 pub struct Progress(Option<(mpsc::Sender<()>, JoinHandle<()>)>);
 
 impl Progress {

@@ -55,7 +55,7 @@ pub struct Report {
     /// Errors that `--survive-failover` tolerated. `None` without that flag.
     #[serde(default)]
     pub failover: Option<Failover>,
-    /// Requests by kind, and other measured steps (events, preparation).
+    /// Separate results for each kind of request, and for other timed work, such as watch events or a workload's preparation.
     #[serde(default)]
     pub kinds: Vec<Kind>,
     /// Further counts of a workload by name, such as conflicts or received events.

@@ -61,7 +61,7 @@ impl Cluster {
         self.save()
     }
 
-    /// The member's flags, then those for all members.
+    /// The command line of member `nth`: its name, directory, URLs and certificates, then the user's flags for all members.
     fn arguments(&self, nth: usize) -> Vec<String> {
         let members = &self.settings.members;
         let all: Vec<_> =

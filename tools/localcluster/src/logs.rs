@@ -22,7 +22,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(dir: &Path, args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let log = {
-        // The cluster's lock is released before the log is read, so that other commands can run.
+        // `Cluster::open` takes a lock. Hold it only in this block, so that other commands can run while the log is printed.
         let cluster = Cluster::open(dir)?;
         cluster.log(cluster.find(&args.name)?)
     };

@@ -11,8 +11,8 @@ pub struct Discovery {
     pub domain: String,
     /// `--discovery-srv-name`, which distinguishes the clusters of a domain. May be empty.
     pub name: String,
-    /// Accept servers without TLS, and certificates for the server's host. Otherwise certificates must name the domain,
-    /// as a false record could name any host.
+    /// `--insecure-discovery`: accept servers without TLS, and certificates that name only the host in the SRV record. Otherwise
+    /// certificates must name the domain of `--discovery-srv`, since a forged SRV record could point to any host.
     pub is_insecure: bool,
 }
 

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 #[derive(Debug)]
 pub(crate) struct Failure {
     code: u8,
-    /// The error's text. `None` if it is printed already.
+    /// The error message. `None` if the command has already printed its error, and only the exit code is needed.
     text: Option<String>,
 }
 
@@ -69,14 +69,14 @@ impl Failure {
 }
 
 impl Display for Failure {
-    /// Writes nothing if the error is printed already.
+    /// Writes the error message, or nothing for a failure that has only an exit code.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.text().unwrap_or_default())
     }
 }
 
 impl From<io::Error> for Failure {
-    /// Converts an error of writing to standard output. Other I/O errors need a context, such as a path.
+    /// Reports an I/O error as a failure to write to standard output. Do not use it for other I/O errors.
     fn from(error: io::Error) -> Failure {
         Failure::error(format!("cannot write the result: {error}"))
     }

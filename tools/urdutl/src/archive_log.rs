@@ -99,7 +99,7 @@ pub(crate) fn create_scratch() -> io::Result<TempDir> {
     let path = scratch.path().to_owned();
     std::thread::Builder::new().spawn(move || {
         if let Some(signal) = signals.forever().next() {
-            // Several attempts, because the replay may create a file during the removal.
+            // Try three times to remove the temporary directory: another thread may still be replaying the archive into it.
             (0..3).any(|_| std::fs::remove_dir_all(&path).is_ok());
             emulate_default_handler(signal).ok();
         }

@@ -74,7 +74,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         return Ok(writeln!(out, "HashKV is {hash}; --endpoints compares it with the cluster")?);
     };
     if theirs.compact_revision < restored.store.view().compacted().0 {
-        // The cluster's hash predates a compaction that the archive has, so request its hash at its newest revision.
+        // The archive has a later compaction than the cluster's HashKV response, so the hashes would differ. Request a new one.
         theirs = request_hash(&client, 0)?;
         if theirs.hash_revision != revision {
             let reason = format!("the cluster has compacted revision {revision}: try again");
@@ -100,7 +100,7 @@ fn request_hash(client: &Client, revision: i64) -> Result<HashKvResponse, Failur
     })
 }
 
-/// Repeats a compaction that the cluster has made since the archive's end.
+/// Compacts the restored `store` to the live cluster's compacted `revision`, so that their hashes are comparable.
 fn compact(store: &mut Store, revision: i64) {
     if revision > store.view().compacted().0 {
         let mut batch = BatchBuilder::default();

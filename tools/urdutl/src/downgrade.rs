@@ -29,7 +29,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         return Err(Failure::Unusable(format!("{place} has no member of Urd")));
     }
     if block_on(urd_engine::is_tree(&ReadOnlyDisk::new(&member.tree_dir)))? {
-        // The data are already converted. Remove the files of the present format, which a killed attempt may have left.
+        // The store already has the earlier release's format. Remove newer-format files that an interrupted downgrade has left.
         member.change_store(async |disk| Ok(urd_engine::remove_files(disk).await?))?;
     } else {
         let version = member.replayed()?.members().version();

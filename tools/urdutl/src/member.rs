@@ -20,7 +20,7 @@ use urd_wal::disk::read_only::ReadOnlyDisk;
 
 use crate::failure::{Failure, complain};
 
-// The member to read. A doc comment would become the help text of every command.
+// The flags that locate a member's files. Not a doc comment: clap would show it as the help of each command with these flags.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Directories {
     /// The data directory, as the server's --data-dir

@@ -70,7 +70,7 @@ fn identity(stored: &StoredIdentity) -> Value {
 
 fn checkpoint(view: &View, sizes: &Statistics) -> Value {
     json!({
-        // The checkpoint's sequence number. 0 for an earlier release's format, whose sizes are reported as if it were converted.
+        // The checkpoint's sequence number. 0 for an earlier release's B+tree; the sizes are then those after a conversion.
         "number": sizes.checkpoint,
         "applied_index": view.applied().0,
         "applied_term": view.term().0,

@@ -11,7 +11,7 @@ use urd_base::url;
 
 use crate::failure::{Failure, is_etcdutl};
 
-// The member to create, with etcdutl's flag names and defaults. A doc comment would become the help text of every command.
+// Flags for the member to create, as in etcdutl. Not a doc comment: clap would show that as the help of each command with them.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Target {
     /// The data directory to create. It must be new or empty [default: the name with `.urd`; as etcdutl, with `.etcd`]

@@ -17,20 +17,23 @@ use std::time::{Duration, Instant};
 use rustix::fs::OFlags;
 
 const STEP_BYTES: u64 = 2 << 20;
-/// Most removed files that are held open until their readers finish. Further files are freed at once by their last reader.
+/// Most unlinked files that wait for their readers to finish, to be truncated in steps afterwards. Beyond this, a file's blocks
+/// are freed all at once when its last reader closes it.
 const WAITING_MAX: usize = 64;
 const RETRY: Duration = Duration::from_millis(20);
 
 static REMOVED: LazyLock<mpsc::SyncSender<File>> = LazyLock::new(|| {
     let (sender, files) = mpsc::sync_channel(WAITING_MAX);
-    // If the thread cannot start, sending to it fails and closes the file, which frees all its blocks at once.
+    // If this background thread cannot start, unlinked files are just closed, which frees their blocks at once, not in steps.
     thread::Builder::new().name("urd-free".to_owned()).spawn(move || free_all(&files)).ok();
     sender
 });
 
-/// Keeps any process from truncating `file` in a gradual removal, for as long as the file is open or mapped.
+/// Takes a shared lock, so that no Urd process truncates `file` while it is open or mapped. Urd frees large unlinked files by
+/// truncating them in steps, which would raise SIGBUS in a reader of a mapping.
 pub fn protect(file: &File) {
-    // The call waits only if the file is already unlinked and being freed. Ignore errors: without locks, no file is truncated.
+    // This blocks only while an unlinked file is being truncated. Ignore errors: where locking fails, `try_free` cannot lock the
+    // file either, and does not truncate it.
     file.lock_shared().ok();
 }
 

@@ -49,8 +49,8 @@ pub trait ReadDisk {
     /// The file's path, for mapping it. `None` unless it is on a real file system.
     fn file_path(&self, name: &str) -> Option<PathBuf>;
 
-    /// The bytes of a file in `range`, which must lie within it. Blocks the thread. A sector that
-    /// cannot be read is an error here, not a signal later.
+    /// Maps the bytes in `range`, which must lie within the file. Blocks the thread. An unreadable sector makes this call fail,
+    /// instead of raising SIGBUS at a later access.
     fn map(&self, name: &str, range: Range<u64>) -> io::Result<Self::Map>;
 }
 
@@ -108,8 +108,8 @@ pub trait File: 'static {
     /// Writes the buffer at `offset`, blocking the thread, and returns how many bytes were written.
     fn write_waiting(&self, offset: u64, buffer: &Self::Buffer) -> io::Result<usize>;
 
-    /// Writes each piece at its offset, in order, to a file from [`Disk::open_cached`], maybe on another thread. An error comes
-    /// with the offset of its piece. May flush after each `at_once` bytes, which bounds the delay of writes to other files.
+    /// Writes each piece at its offset, in order, to a file from [`Disk::open_cached`], maybe on another thread. An error has the
+    /// failed piece's offset. May sync after every `at_once` bytes, so that no large flush delays writes to other files.
     fn write_pieces(
         &self,
         pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,

@@ -20,7 +20,7 @@ pub(super) fn write(
 ) -> Result<(), Failed> {
     let flush = |offset| file.sync_data().map_err(|error| (offset, error));
     thread::scope(|scope| {
-        // The channel has no buffer, so a request to the flush thread blocks until its previous `fdatasync` has ended.
+        // Requests an `fdatasync` from a second thread. With no buffer, a send blocks until the previous `fdatasync` has ended.
         let (portions, received) = mpsc::sync_channel(0);
         let flusher = thread::Builder::new().name("urd-flush".to_owned());
         let flusher = flusher.spawn_scoped(scope, move || received.into_iter().try_for_each(flush));

@@ -108,7 +108,7 @@ fn block(alignment: Option<Alignment>) -> Result<u32, String> {
     let Alignment { offset, memory } =
         alignment.ok_or("this file system does not support O_DIRECT")?;
     let block = offset.max(format::BLOCK_BYTES_MIN);
-    // Do without `O_DIRECT` if the log cannot have such blocks. ZFS, for example, reports its record size, by default 128 KiB.
+    // Do without `O_DIRECT` if it needs a block size that the log's format lacks. ZFS, for example, asks for 128 KiB by default.
     if !format::block_is_usable(block) {
         return Err(format!(
             "O_DIRECT needs blocks of {block} bytes here, and the log's are powers of two up to {}",

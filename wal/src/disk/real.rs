@@ -37,7 +37,7 @@ pub trait Threads: 'static {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T>;
 
-    /// Runs `work` after all work that was passed to this method earlier, which may take seconds.
+    /// Runs the blocking function `work` off the executor, after those of all earlier calls. The wait for them may take seconds.
     fn run_in_order<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -130,7 +130,7 @@ impl AsMut<[u8]> for RealBuffer {
 /// An open file of a [`RealDisk`].
 pub struct RealFile<T> {
     ring: Option<uring::File>,
-    /// The descriptor for blocking calls.
+    /// The file's descriptor for blocking system calls, which do not go through io_uring.
     file: Arc<fs::File>,
     disk: RealDisk<T>,
 }
@@ -169,8 +169,8 @@ impl<T: Threads> File for RealFile<T> {
         write_at(&self.file, offset, buffer.as_ref())
     }
 
-    /// Runs on a thread, not through io_uring: there, writes to the page cache of ext4 go to kernel workers one by one, and each
-    /// waits until a busy shard runs it. A checkpoint of many small writes took ten times as long.
+    /// Writes each piece at its offset, on a helper thread. io_uring made checkpoints ten times slower: it hands buffered ext4
+    /// writes to kernel workers one by one, and each write then waits for a busy shard.
     async fn write_pieces(
         &self,
         pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,

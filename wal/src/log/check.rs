@@ -36,8 +36,9 @@ impl<D: Disk> Log<D> {
         begun.map(|segment| segment.end_position().min(end)).collect()
     }
 
-    /// Reads everything again and compares it with memory. While writes are in flight, only the
-    /// durable end is compared. Must not run together with a [`Prepare`](crate::Prepare), which removes files.
+    /// Reads all log segments again, and compares them with the log's state in memory. While writes are in flight, only checks
+    /// that the files reach the last durable position. Must not run together with a [`Prepare`](crate::Prepare), which removes
+    /// files.
     pub async fn check(&self) -> Result<Checked, CheckError> {
         let (scan, _) = recover::examine(&self.disk).await?;
         let durable_end = self.window.durable_end();
@@ -54,7 +55,7 @@ impl<D: Disk> Log<D> {
         same("checksum of the last frame", &crc, &self.chain)?;
         same("hard state", &scan.hard_state, &self.hard_state)?;
         if self.restart_pending {
-            // Skip comparing the entries: `Log::restart` has dropped them in memory, but that is not written to disk yet.
+            // The entries on disk and in memory may differ: `Log::restart` has emptied the log in memory, but not on disk yet.
             return Ok(());
         }
         let mut index = scan.index.clone();

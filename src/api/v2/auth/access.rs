@@ -53,7 +53,7 @@ fn caller(headers: &HeaderMap) -> Caller {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProvenUser(pub(crate) Arc<OnceLock<Arc<str>>>);
 
-/// Sets the request's [`ProvenUser`], if it has one.
+/// Stores the user's name for the audit log, if the request has a [`ProvenUser`] extension to hold it.
 pub(in crate::api::v2) fn report_user(request: &Request<Bytes>, name: &str) {
     if let Some(ProvenUser(user)) = request.extensions().get() {
         user.get_or_init(|| name.into());

@@ -107,8 +107,8 @@ async fn enable<N: Log>(node: &Rc<N>, method: &Method) -> Outcome {
                 return Err(conflict("No root user available, please create one"));
             }
             if find_role(node, GUEST).await?.is_none() {
-                // If only v3's root role could use the v2 API so far, give guests no permissions: etcd's default guest role would
-                // open all keys to them.
+                // If the v2 API has so far required a v3 user with the role `root`, create v2's guest role without permissions.
+                // etcd's default guest role would open all v2 keys to unauthenticated clients.
                 let guest = match guard::is_guarded(&node.state().limits, &view) {
                     true => Role::guest_without_permissions(),
                     false => Role::guest(),

@@ -15,7 +15,7 @@ pub(super) const GUEST: &str = "guest";
 
 type Names = Option<Vec<String>>;
 
-/// A user. In a request, `grant` and `revoke` are the changes.
+/// A v2 user, or a request to change one, in which `grant` and `revoke` list the roles to add and to remove.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct User {
     pub name: String,
@@ -34,7 +34,7 @@ pub(super) struct Access {
     pub write: Names,
 }
 
-/// A role. In a request, `grant` and `revoke` are the changes.
+/// A v2 role, or a request to change one, in which `grant` and `revoke` list the permissions to add and to remove.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Role {
     pub name: String,
@@ -219,7 +219,7 @@ fn first_value(body: &[u8]) -> Result<Value, Malformed> {
     values.next().and_then(Result::ok).ok_or(Malformed)
 }
 
-/// A field of a JSON object, or `null` if it is missing. As in Go, the name's case is ignored, and `null` is an empty object.
+/// The field `name` of `object`, or `null` if it is missing. As in Go, case is ignored, and a `null` object counts as `{}`.
 fn field<'a>(object: &'a Value, name: &str) -> Result<&'a Value, Malformed> {
     let found = match object {
         Value::Object(fields) => fields.iter().rfind(|(field, _)| field.eq_ignore_ascii_case(name)),

@@ -27,7 +27,8 @@ pub(in crate::api) fn is_closed<N: State>(node: &N) -> bool {
     migration.is_incomplete() && !migration.has_users() && !node.is_auth_enabled()
 }
 
-/// Handles a call before etcd's users are copied: serves health checks, lets etcd authorize administration, and refuses the rest.
+/// Handles a call while a migration has not copied etcd's users yet. Serves health checks, forwards logins to etcd, serves
+/// administrative calls if etcd authorizes the caller, and refuses all others.
 pub(in crate::api::v3) fn admit<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     match call.method {
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => return serve(node, call),
@@ -77,7 +78,7 @@ async fn check_root<N: Tasks>(node: &N, token: Option<Secret<Bytes>>) -> Verdict
             && token.iter().all(|byte| (b' '..=b'~').contains(byte))
     };
     if let Some(token) = token.map(|Secret(token)| token).filter(is_sendable) {
-        // Test the token by listing etcd's users, which only root may do.
+        // Check that the caller is root by sending `UserList` to etcd with the caller's token: only root may list users.
         return Ok(ask(node, Method::AuthUserList, Some(token), Bytes::new()).await?.map(drop));
     }
     let nobody = AuthenticateRequest::default().encode_to_vec().into();

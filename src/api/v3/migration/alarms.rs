@@ -22,7 +22,7 @@ use crate::api::node::Tasks;
 use crate::rpc::method::Method;
 use crate::rpc::status::Status;
 
-/// The upper half of the member ids in this cluster's alarms at etcd: "urd" and a zero byte.
+/// Marks the alarms that Urd raises at etcd to stop its writes: their made-up member ids begin with "urd" and a zero byte.
 const MARK: u64 = 0x7572_6400_0000_0000;
 const MARK_MASK: u64 = 0xffff_ffff_0000_0000;
 
@@ -31,14 +31,14 @@ pub(super) fn new_id<N: Tasks>(node: &N) -> u64 {
     MARK | milliseconds(node)
 }
 
-/// The time since the alarms with this id were raised.
+/// The age of the alarms that Urd raised at etcd under the made-up member id `id`, whose lower half is a timestamp.
 pub(super) fn age<N: Tasks>(node: &N, id: u64) -> Duration {
     let age = milliseconds(node).wrapping_sub(id) & !MARK_MASK;
     // A negative age, which has wrapped around, counts as 0: the member that raised the alarm may have a clock that is ahead.
     Duration::from_millis(if age > !MARK_MASK / 2 { 0 } else { age })
 }
 
-/// The lower 32 bits of the Unix time in milliseconds. They form the lower half of an alarm's member id.
+/// The lower 32 bits of the Unix time in milliseconds: the timestamp in the made-up member ids of Urd's alarms at etcd.
 fn milliseconds<N: Tasks>(node: &N) -> u64 {
     (node.unix_nanoseconds() / 1_000_000) as u64 & !MARK_MASK
 }
@@ -63,7 +63,8 @@ pub(super) async fn own_ids(client: &Client) -> Result<Vec<u64>, Status> {
     Ok(ids)
 }
 
-/// Stops writes at etcd. `with_nospace` needs `Feature::MigrationHold`: an older release would not disarm that alarm.
+/// Stops writes at etcd by raising its `CORRUPT` alarm. `with_nospace` raises `NOSPACE` first. Set it only if this cluster has
+/// `Feature::MigrationHold`: older releases of Urd would not disarm `NOSPACE`.
 pub(super) async fn raise(client: &Client, id: u64, with_nospace: bool) -> Result<(), Status> {
     if with_nospace {
         change(client, AlarmAction::Activate, AlarmType::Nospace, id).await?;
@@ -71,7 +72,7 @@ pub(super) async fn raise(client: &Client, id: u64, with_nospace: bool) -> Resul
     change(client, AlarmAction::Activate, AlarmType::Corrupt, id).await
 }
 
-/// Raises `NOSPACE` and `CORRUPT` anew, at an etcd that accepts writes because one of the two was disarmed.
+/// Stops etcd's writes again after the migration's `NOSPACE` or `CORRUPT` alarm was disarmed there, by raising both anew.
 pub(super) async fn raise_again(client: &Client, id: u64) -> Result<(), Status> {
     change(client, AlarmAction::Activate, AlarmType::Nospace, id).await?;
     change(client, AlarmAction::Deactivate, AlarmType::Corrupt, id).await?;

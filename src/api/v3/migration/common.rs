@@ -8,8 +8,8 @@ use urd_store::mirror::Phase;
 use crate::api::node::{State, Tasks};
 use crate::rpc::status::{Code, Status};
 
-/// Timeout of a request to etcd for which an operator waits: long enough to skip one endpoint that does not respond. `urdctl
-/// migrate` extends its own timeout by this time, and by the wait for etcd's authentication status.
+/// Timeout of the requests that a member sends to the source etcd for `urdctl migrate`: long enough to skip one unresponsive
+/// endpoint. urdctl's own timeout allows for this time, and for the member's check whether etcd has authentication enabled.
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Extra time after [`ASK_TIMEOUT`], so that the etcd client can still report why each endpoint has failed.

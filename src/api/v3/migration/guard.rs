@@ -30,7 +30,7 @@ pub async fn guard<N: Log>(node: Rc<N>) {
         if node.published().leader != Some(node.state().identity.member) {
             continue;
         }
-        // Errors are ignored: the task that copies from etcd (`migrate::follow`) reports that etcd is unreachable.
+        // Failed calls to etcd are ignored here: `migrate::follow` already reports an unreachable etcd.
         match phase {
             None => {
                 let is_disarmed = keep_stopped(&client).await == Ok(false);
@@ -41,7 +41,8 @@ pub async fn guard<N: Log>(node: Rc<N>) {
                 }
             }
             Some(Phase::Copying) => {}
-            // Stop once an aborted migration's alarms are disarmed: later alarms would belong to another migrating cluster.
+            // Stop checking etcd once the aborted migration has no write-blocking alarms left there. Later ones would come from
+            // another cluster's migration, and must stay.
             Some(Phase::Aborted) if alarms::own(&client).await.is_ok_and(|it| it.is_empty()) => {
                 return;
             }
@@ -54,22 +55,22 @@ async fn undo_abandoned<N: Log>(node: &Rc<N>, client: &Client, phase: Phase) {
     let Ok(mut raised) = alarms::own_ids(client).await else { return };
     let count = raised.len();
     raised.retain(|id| alarms::age(&**node, *id) > PATIENCE);
-    // A switch stops etcd's writes by raising alarms there. It counts as abandoned if all of them are older than `PATIENCE`.
+    // A switch from etcd is abandoned if all alarms that it raised there to block writes are older than `PATIENCE`.
     let is_stuck = phase == Phase::Switching && raised.len() == count;
     if is_stuck || !raised.is_empty() {
         tracing::warn!("undoing a switch that was not finished");
-        // An error is ignored: the leader's next check of etcd's alarms tries again.
+        // If undoing the switch from etcd fails, the leader tries again after `INTERVAL`.
         go_back(node, client, &raised).await.ok();
     }
 }
 
-/// Stops etcd's writes again if only one of `NOSPACE` and `CORRUPT` was disarmed. False if both were, which is how an operator
-/// goes back to etcd.
+/// Keeps etcd read-only after a migration: raises its alarms `NOSPACE` and `CORRUPT` again if one was disarmed and it accepts
+/// writes. Returns false if both were disarmed, which is how an operator goes back to etcd.
 async fn keep_stopped(client: &Client) -> Result<bool, Status> {
     let raised = alarms::own(client).await?;
     if let [alarm] = &raised[..]
         && alarms::takes_writes(client).await?
-        // Confirm that the alarm is still raised: an operator's `etcdctl alarm disarm` removes alarms one by one.
+        // Read etcd's alarms again: an operator may be disarming both, which `etcdctl alarm disarm` does one by one.
         && alarms::own(client).await? == raised
     {
         tracing::error!(

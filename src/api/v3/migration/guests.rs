@@ -26,7 +26,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// Time between two checks whether etcd's users have been copied to this cluster.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// Serves a call while this cluster has authentication disabled. If etcd has enabled it, waits until etcd's users are copied.
+/// Serves a call while this cluster has authentication disabled. If the migration's source etcd has enabled it, the call waits
+/// until etcd's users are copied, and is then authenticated. Calls that may see stale data do not wait.
 pub(in crate::api::v3) fn admit_guest<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     let migration = &node.state().migration;
     let is_followed = migration.progress().phase != Some(Phase::Aborted);
@@ -54,7 +55,8 @@ pub(in crate::api::v3) fn admit_guest<N: Node>(node: &Rc<N>, call: Call, serve: 
     });
 }
 
-/// Whether a call is served without asking if etcd has enabled authentication: a lagging member of etcd would serve it as well.
+/// Whether a call may see stale data, like a serializable read. It is served without asking the source etcd if authentication was
+/// just enabled, since a lagging etcd member would also serve it.
 fn may_lag(call: &Call) -> bool {
     match call.method {
         Method::Range => decode::<RangeRequest>(&call.message).is_ok_and(|it| it.serializable),
@@ -70,8 +72,8 @@ fn may_lag(call: &Call) -> bool {
     }
 }
 
-/// Waits while authentication is enabled at etcd and not yet in this cluster. If etcd does not respond, only a call that
-/// `needs_etcd` fails, so that operators can still manage this cluster.
+/// Waits while authentication is enabled at the source etcd but not yet in this cluster. An unreachable etcd is an error only for
+/// calls that are forwarded to it (`needs_etcd`), so that operators can still manage this cluster.
 async fn wait_for_users<N: Node>(
     node: &N,
     client: &Client,

@@ -93,7 +93,8 @@ pub(super) async fn examine<N: Leader>(
     remains.unexamined_leases = leases.len() as i64;
     for leases in leases.chunks(LEASES_AT_ONCE) {
         let ids: Vec<i64> = leases.iter().map(|lease| lease.id).collect();
-        // Read this cluster's TTLs before etcd's. Otherwise the delay would make etcd's look longer, as after a renewal there.
+        // A lease with more time left at etcd than here counts as renewed at etcd. Read this cluster's TTLs first, so that the
+        // time between the two reads cannot cause such a difference.
         let asked: Vec<_> = ids.iter().map(|&id| remaining_here(node, LeaseId(id))).collect();
         let mut here = Vec::new();
         for response in asked {

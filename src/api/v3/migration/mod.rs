@@ -59,13 +59,13 @@ pub(super) fn lacks_data<N: State>(node: &N, method: Method) -> bool {
         | Method::Snapshot
         | Method::Hash
         | Method::HashKv => migration.is_incomplete(),
-        // Renewals fail until etcd's keys were copied once: the permission to renew a lease depends on its keys.
+        // Keep-alives fail until the first copy of etcd's data is complete: their permission check needs the lease's keys.
         Method::LeaseKeepAlive => !migration.has_copied(),
         _ => false,
     }
 }
 
-/// Why a migration keeps this member from serving linearizable reads, for health checks. The text names no address of etcd.
+/// For health checks: why a migration blocks linearizable reads on this member, if it does. Never reveals etcd's address.
 pub(in crate::api) async fn find_obstacle<N: Log>(node: &Rc<N>) -> Option<&'static str> {
     let migration = &node.state().migration;
     if !migration.is_on() || migration.is_incomplete() {
@@ -83,7 +83,7 @@ pub(in crate::api) async fn find_obstacle<N: Log>(node: &Rc<N>) -> Option<&'stat
 /// Serves all methods of the Migration service.
 pub(super) fn call<N: Node>(node: &Rc<N>, method: Method, message: Bytes, reply: Box<dyn Reply>) {
     let working = Rc::clone(node);
-    // The task continues if the caller has gone, so that a switch from etcd is always finished or undone.
+    // Use a task that outlives a cancelled call, so that the switch from etcd to this cluster is never left half done.
     node.spawn(async move {
         let response = match method {
             Method::MigrationStatus => status(&*working, &message).await,

@@ -31,7 +31,7 @@ use crate::rpc::encoded::Encoded;
 use crate::rpc::method::Method;
 use crate::rpc::status::{Code, Status};
 
-/// Pause before a retry of a forwarded write that etcd has rejected because of the alarms of `urdctl migrate finish`.
+/// Pause before a forwarded write is retried, if etcd has rejected it because `urdctl migrate finish` has stopped etcd's writes.
 const STOPPED_PAUSE: Duration = Duration::from_millis(20);
 const STOPPED_PAUSES_MAX: u32 = 100;
 
@@ -64,7 +64,8 @@ pub(in crate::api::v3) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
 
 /// Forwards a call to etcd, and sends etcd's response. If the migration ends meanwhile, the call goes to `serve`.
 pub(in crate::api::v3) fn pass_on<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
-    // Forward nothing before the first complete copy: this member cannot check permissions yet, and etcd does not see the caller.
+    // Forward nothing until etcd's data, with its users, are copied. This member must check the caller's permissions itself,
+    // because etcd sees only the user of `--migrate-from-user`.
     if !node.state().migration.has_copied() {
         return call.reply.fail(Unavailable::Incomplete.into());
     }
@@ -95,7 +96,7 @@ pub(in crate::api::v3) fn pass_on<N: Node>(node: &Rc<N>, call: Call, serve: impl
     });
 }
 
-/// Checks the caller's permissions before a call is forwarded to etcd. `access` has checked that the user may call the method.
+/// Checks the caller's key permissions before a call is forwarded to etcd. The right to call the method was checked earlier.
 fn permit(view: &View, call: &Call) -> Result<(), Status> {
     let (auth, message) = (view.auth(), &call.message);
     if !auth.is_enabled() {
@@ -130,7 +131,7 @@ struct Headed {
     header: Option<ResponseHeader>,
 }
 
-/// Forwards a request to etcd. `None` if the migration has ended and etcd has not applied the request.
+/// Forwards a request to etcd. `None` if the migration has ended before etcd applied it, so that this cluster must serve it.
 async fn carry_out<N: Tasks>(
     node: &N,
     path: &'static str,
@@ -168,7 +169,7 @@ async fn is_stopped(client: &Client, status: &Status) -> bool {
             && alarms::own(client).await.is_ok_and(|raised| !raised.is_empty())
 }
 
-/// Waits until this member has copied the revision of etcd's response, and gives the response this member's header.
+/// Waits until this member has copied etcd's changes up to the revision in `answer`. Returns `answer` with this member's header.
 async fn answered<N: State>(node: &N, answer: Bytes) -> Result<Encoded, Status> {
     let revision = Headed::decode(answer.clone()).ok().and_then(|headed| headed.header);
     let revision = revision.map_or(0, |header| header.revision);
@@ -176,7 +177,7 @@ async fn answered<N: State>(node: &N, answer: Bytes) -> Result<Encoded, Status> 
     let migration = &node.state().migration;
     let progress =
         migration.wait_for(|it| !is_following(it.phase) || it.revision >= revision).await;
-    // If the migration has ended meanwhile because etcd is lost, this cluster may lack the forwarded write: report a timeout.
+    // If a failover has ended the migration meanwhile, the forwarded write may not have been copied from etcd: report a timeout.
     if progress.phase.is_none() && revision > 0 && node.published().view.compacted().0 > revision {
         return Err(Unavailable::TimedOut.into());
     }

@@ -32,7 +32,7 @@ pub fn renew<N: Leader>(node: &Rc<N>, id: LeaseId) -> oneshot::Receiver<LeaseRes
     receiver
 }
 
-/// Renews a lease at etcd. `None` if this cluster's leader has to renew it.
+/// Renews a lease at the etcd that is being migrated. `None` once the migration is over: this cluster's leader then renews it.
 async fn renew_at_etcd<N: Tasks>(node: &N, id: LeaseId) -> Option<LeaseResponse> {
     let migration = &node.state().migration;
     let waiting = migration.wait_for(|progress| progress.phase != Some(Phase::Switching));

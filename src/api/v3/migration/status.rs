@@ -62,7 +62,7 @@ async fn etcd_state(client: &Client) -> Result<(i64, String), Status> {
 
 async fn remains<N: Leader>(node: &N, client: &Client) -> Remains {
     let mut remains = Remains::default();
-    // Errors are ignored: `etcd_state` reports why etcd does not respond, and `unexamined_leases` what was not compared.
+    // Ignore errors from etcd here: the status response reports an unreachable etcd, and unchecked leases, in other fields.
     let leases = zip(hold::count(node), within(node, hold::examine(node, client, &mut remains)));
     let others = zip(watchers::count(client), within(node, alarms::takes_writes(client)));
     let ((held_leases, _), (watchers, takes_writes)) = zip(leases, others).await;

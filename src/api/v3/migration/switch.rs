@@ -43,13 +43,14 @@ use crate::rpc::status::{Code, Status};
 pub(super) const SWITCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of the check that this cluster has etcd's newest revision.
 const LAG_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the comparison of hashes waits for this cluster to copy a compaction of etcd.
+/// How long a comparison of `HashKV` with etcd is retried while the two clusters have different compacted revisions.
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of `HashKV` at etcd.
 const HASH_TIMEOUT: Duration = Duration::from_secs(60);
-/// If the trial `HashKV` took longer than this, the final hashes are compared after the switch, not while writes are stopped.
+/// If `HashKV` takes longer than this in the checks before a switch from etcd, the final comparison of both clusters' hashes runs
+/// after the switch, so that clients' writes are not blocked for it.
 const HASH_PAUSE_MAX: Duration = Duration::from_millis(300);
-/// Pause before another attempt to undo a switch, or to compare hashes with etcd.
+/// Pause before another attempt to undo a failed switch from etcd to this cluster, or to compare their `HashKV`.
 const PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) async fn finish<N: Log + Upkeep>(
@@ -97,7 +98,7 @@ pub(super) async fn finish<N: Log + Upkeep>(
     let reason = reason.trim_start_matches("urd: ");
     match go_back(node, &client, &[alarm]).await {
         Ok(true) => {
-            // The switch to this cluster was committed despite the error, so etcd's newest revision is the last copied one.
+            // The migration has ended despite the error. etcd stays read-only, so its newest revision is the last copied one.
             let revision = newest(&client, CALL_TIMEOUT).await.unwrap_or(0);
             Ok(FinishResponse {
                 checks,
@@ -118,7 +119,7 @@ pub(super) async fn finish<N: Log + Upkeep>(
     }
 }
 
-/// Compares this cluster's hash with etcd's at etcd's last revision, after this cluster has begun to accept writes.
+/// Compares `HashKV` here and at etcd once the migration has ended. `revision` is the last one that was copied from etcd.
 async fn compare_after<N: Upkeep>(node: &Rc<N>, client: &Client, revision: i64) -> (u32, Check) {
     let (hash, passed, text) = match compare(node, client, revision).await {
         Ok(hash) => (hash, true, format!("{hash} at revision {revision}")),
@@ -157,7 +158,7 @@ async fn switch<N: Log + Upkeep>(
         return Err(refused("somebody else has ended it"));
     }
     let hash = compared?;
-    // Verify that the alarms raised at etcd still block its writes: any write that etcd has accepted meanwhile would be lost.
+    // Verify that etcd's alarms still block its writes: a write after the last copied revision would be missing in this cluster.
     let (raised, takes_writes) = zip(alarms::own(client), alarms::takes_writes(client)).await;
     let raised = raised?.iter().filter(|raised| raised.member_id == alarm).count();
     if raised != 1 + usize::from(holds_leases) {
@@ -238,7 +239,7 @@ async fn compare<N: Upkeep>(node: &Rc<N>, client: &Client, revision: i64) -> Res
         {
             return Ok(own.hash);
         }
-        // Hash again at revision 0, the newest: versions of etcd differ in how they hash a revision that was just compacted.
+        // Retry `HashKV` with 0, meaning the newest revision: etcd's releases differ in how they hash a just compacted one.
         let newest = hashes(node, client, 0).await?;
         let is_at =
             |it: &HashKvResponse| it.header.as_ref().is_some_and(|it| it.revision == revision);
@@ -246,7 +247,7 @@ async fn compare<N: Upkeep>(node: &Rc<N>, client: &Client, revision: i64) -> Res
         if is_equal(&own, &etcd) {
             return Ok(own.hash);
         }
-        // Different hashes are an error, unless a compaction of etcd is still to be copied, which takes about a second.
+        // Different hashes are an error, unless this cluster has yet to repeat etcd's last compaction, about a second later.
         if own.compact_revision == etcd.compact_revision || begun.elapsed() > COMPACTION_TIMEOUT {
             return Err(refused(&format!(
                 "the data differ at revision {revision}: HashKV is {} here and {} at etcd, and the compacted revisions are {} and {}",
@@ -336,7 +337,8 @@ async fn members_of_etcd(client: &Client) -> Result<String, String> {
     if is_alone { Err(text) } else { Ok(text) }
 }
 
-/// Whether all members can keep migrated leases from expiring, and can disarm the `NOSPACE` alarm that a switch raises at etcd.
+/// Whether all members support `Feature::MigrationHold`: they can keep leases copied from etcd from expiring, and can disarm the
+/// `NOSPACE` alarm that `urdctl migrate finish` raises at etcd.
 fn can_hold<N: State>(node: &N) -> bool {
     node.published().view.members().version().has(Feature::MigrationHold)
 }

@@ -17,7 +17,7 @@ use super::stream::Progress;
 
 /// Most lagging watchers of a stream that catch up in one step. The shard does other work between two steps.
 const STEP_WORK: usize = 256;
-/// A watcher that still lags after a read of the history counts as this many watchers against `STEP_WORK`.
+/// A catch-up step serves at most `STEP_WORK` watchers. One that still lags after its read of the history counts as this many.
 const LONG_READ_WORK: usize = 32;
 
 /// Reads the events of whole revisions for one watcher. Returns them and the next revision to read. If the first revision is too
@@ -29,7 +29,7 @@ fn read(
     sizes: Sizes,
 ) -> (Events, Revision) {
     let (mut events, mut work) = (Events::default(), 0);
-    // The revision that is being read, and the number of events before it.
+    // `last` is the revision that is being read. `before` counts the events collected from earlier revisions.
     let (mut last, mut before) = (revisions.start, 0);
     let stop = walk_changes(view, Position::first_of(last), revisions.end, |change| {
         if change.revision() != last {

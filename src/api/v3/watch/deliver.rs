@@ -20,8 +20,8 @@ use super::hub::Hub;
 use super::sizes::STEP_BYTES;
 use super::stream::Progress;
 
-/// Bytes that a watcher group may encode even if the shared budget is used up. Otherwise each single-key watcher would fall
-/// behind at a large revision, and scan it separately.
+/// Bytes of events that each watcher group may buffer even after the limit for all groups together is reached. Otherwise, at a
+/// large revision, even single-key watchers would become unsynced, and each would scan the revision again.
 const GROUP_BYTES_MIN: usize = 1024;
 /// Most watchers for which events are queued before the shard does other work.
 const STEP_WATCHERS: usize = 1024;
@@ -31,9 +31,9 @@ const STEP_WATCHERS: usize = 1024;
 pub(super) struct Delivery {
     /// The first revision of the events that are being delivered.
     pub(super) begin: Revision,
-    /// Set while the last revision is only partly read: the events so far, the position to continue at, and the view to read.
+    /// Set while a large revision is read in several steps: the scan's state, the next change, and the view to read it from.
     unread: Option<(Reading, Position, View)>,
-    /// The ids of the watcher groups that still have to get events, each with its events, or `None` if they are too large.
+    /// The watcher groups that still wait for new events: each one's id and its events (`None` if too large to buffer).
     groups: VecDeque<(u32, Option<EncodedEvents>)>,
     /// The last watcher that has got its events, in the first of `groups`. Delivery resumes after it.
     last: Option<Member>,
@@ -44,14 +44,14 @@ pub(super) struct Delivery {
 struct Reading {
     /// The ids of the watcher groups that match at least one of the key changes read so far.
     changed: Vec<u32>,
-    /// Bytes of events that may still be encoded, for all watcher groups together.
+    /// Remaining buffer space in bytes for encoded events, shared by all watcher groups.
     space: usize,
     /// Buffer for the ids of the watcher groups that match one changed key, reused between keys.
     found: Vec<u32>,
 }
 
 impl Reading {
-    /// Encodes a change as an event for each watcher group that it matches. Returns the cost, in bytes against a step's limit.
+    /// Encodes a change as an event for each watcher group that it matches. Returns an estimate of the work done, in bytes.
     fn add(&mut self, groups: &mut Groups, view: &View, change: Change<'_>) -> usize {
         let mut work = CHANGE_COST_BYTES;
         groups.find_all(change.key, &mut self.found);
@@ -127,7 +127,7 @@ impl Hub {
         let mut delivery = Delivery { begin, unread: None, groups: VecDeque::new(), last: None };
         if let Some(position) = stop.filter(|stop| stop.revision() == last) {
             self.next = last.next();
-            // Keep this view to read the rest of the revision: a compaction may remove the revision from later views.
+            // A large revision is only partly read. Keep this view for the rest: later views may have it compacted.
             delivery.unread = Some((reading, position, view.clone()));
         } else {
             self.next = stop.map_or(end, Position::revision);
@@ -137,7 +137,7 @@ impl Hub {
         self.end_waits();
     }
 
-    /// Encodes more events of the last revision in `delivery`, if that revision was too large to read in one step.
+    /// Encodes the next part of a large revision's events, if `delivery` has a revision that is only partly read.
     fn read_rest(&mut self, delivery: &mut Delivery) {
         let Some((mut reading, position, view)) = delivery.unread.take() else { return };
         let mut work = 0;
@@ -217,7 +217,7 @@ impl Hub {
         for member in members {
             let Some(watcher) = stream.watchers.get_mut(&member.id) else { continue };
             if watcher.next > begin {
-                // Skip a watcher that became synced during this delivery: it begins after the delivery's events.
+                // Skip a watcher that became synced after these events were read: it expects only later revisions.
                 continue;
             }
             if watcher.progress == Progress::Quiet && events.is_some() {

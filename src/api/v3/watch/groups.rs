@@ -172,7 +172,7 @@ impl Groups {
         while let Some((prefix, groups)) =
             self.prefixes.range::<[u8], _>((Unbounded, Included(longest))).next_back()
         {
-            // No watched prefix of `key` is longer than `common`, or the lookup would have found it.
+            // `prefix` is the last candidate in sort order, so no remaining prefix of `key` is longer than the part they share.
             let common = prefix.iter().zip(key).take_while(|(a, b)| a == b).count();
             longest = &key[..common];
             if common == prefix.len() {

@@ -57,11 +57,11 @@ pub struct Hub {
     pub(super) streams: Slab<Stream>,
     pub(super) groups: Groups,
     pub(super) watchers: usize,
-    /// The watchers that [wait](State::Waiting), by the revisions at which they begin.
+    /// The watchers whose start revision is still in the future, sorted by that revision.
     pub(super) waiting: BTreeSet<(Revision, Member)>,
     /// Events that were read and are not queued for all synced watchers yet.
     pub(super) delivery: Option<Delivery>,
-    /// All events up to the store's revision at the last `step` are queued for the synced watchers.
+    /// Whether all events up to the newest revision that the hub has seen are queued for the synced watchers.
     pub(super) is_current: bool,
     /// Streams with a progress request, which is answered once all current events are queued.
     pub(super) progress_wanted: Vec<usize>,
@@ -151,7 +151,7 @@ impl Hub {
         self.streams.remove(stream);
     }
 
-    /// Sets the waker for new responses, and for events that the stream's watchers have to catch up with.
+    /// Sets the waker that is called when a watch stream has responses to send, or lagging watchers that need to catch up.
     pub fn register(&mut self, stream: usize, waker: &Waker) {
         self.streams[stream].waker = Some(waker.clone());
     }
@@ -384,7 +384,7 @@ impl Hub {
         WatchResponse { header: Some(header), ..WatchResponse::default() }
     }
 
-    /// Adds a watcher to the behind, synced or waiting set, according to its next revision. It must be in no set yet.
+    /// Registers a watcher as lagging, synced, or waiting for a future revision. It must not be registered as any of them yet.
     pub(super) fn place(&mut self, member: Member) {
         let stream = &mut self.streams[member.stream];
         let Some(watcher) = stream.watchers.get_mut(&member.id) else { return };

@@ -21,7 +21,8 @@ use super::range::{Options, Range};
 use super::sizes::STEP_BYTES;
 use crate::fair::{Level, Memory, counted};
 
-/// Smallest size requested for a part of a response: under memory pressure, an event is encoded anew for each part it spans.
+/// Smallest size requested for a part of a large watch response. Small parts would waste CPU: under memory pressure, an event
+/// that spans several parts is encoded again for each.
 const PART_BYTES_MIN: usize = 64 * 1024;
 
 /// The events of one revision for one watcher, which are too large to be encoded at once, and are sent in parts.
@@ -35,11 +36,11 @@ pub struct Large {
     head: WatchResponse,
     /// Limit of the bytes of events in a fragment, which only a single event may exceed. `None`: the watcher takes no fragments.
     fragment_bytes: Option<usize>,
-    /// The first change whose size is not yet added to a response's length. `None` after the revision's last change.
+    /// The next change to count when computing a response's length before sending it. `None` at the end of the revision.
     unmeasured: Option<Position>,
     /// Bytes of the current response's events that are still to be sent.
     left: usize,
-    /// Number of events in the current response, for the metrics.
+    /// Number of events in the watch response that is being sent, for the metrics.
     events: usize,
     /// The first change whose event is not completely encoded, and the number of that event's bytes that are encoded.
     next: (Position, usize),
@@ -97,7 +98,7 @@ impl Large {
             if is_full {
                 return ControlFlow::Break(());
             }
-            // A change that matches the watcher uses more of this step's work budget: its value and previous value are looked up.
+            // A change that matches the watcher counts as extra work, because its value and previous value are looked up.
             work += 2 * CHANGE_COST_BYTES;
             if self.left == 0 {
                 self.next = (change.position(), 0);

@@ -47,7 +47,7 @@ pub use self::hub::{Hub, Owner, Watched, watched_keys};
 
 /// Requests that a stream takes before other tasks run.
 const REQUESTS_PER_PASS: usize = 64;
-/// Each this many bytes of a watch request count as one more request against the limit `REQUESTS_PER_PASS`.
+/// A large watch request counts as several against the limit `REQUESTS_PER_PASS`: one more for each multiple of this size.
 const REQUEST_BYTES: usize = 16 * 1024;
 
 pub fn watch<N: Leader + Watching>(
@@ -99,12 +99,12 @@ struct Requests {
     has_ended: bool,
 }
 
-/// Prefetches the events that a stream's watchers have to catch up with, if reads must not block the shard.
+/// Prefetches the history for a stream's lagging watchers on another thread, so that the shard does not wait for the disk.
 #[derive(Default)]
 struct Prefetch(Option<BoxedLocal<()>>);
 
 impl Prefetch {
-    /// Prefetches the history that the stream's lagging watchers read next. False while that runs: the task is woken later.
+    /// Starts or polls the prefetch of the history that the stream's lagging watchers read next. False until it has finished.
     fn is_done<N: Tasks>(
         &mut self,
         node: &Rc<N>,
@@ -123,14 +123,14 @@ impl Prefetch {
     }
 }
 
-/// Makes a stream whose watchers catch up take turns with the shard's other large reads.
+/// A watch stream's place in the shard's queue of large reads. Lagging watchers wait there between two steps of catching up.
 struct Turn {
     share: Share,
     waits: Option<BoxedLocal<()>>,
 }
 
 impl Turn {
-    /// Queues the stream with the shard's large reads, for its next step of catching up.
+    /// Requests a turn from the shard's scheduler of large reads, so that the stream's lagging watchers can read more history.
     fn request<N: Tasks>(&mut self, node: &Rc<N>, context: &mut Context<'_>) {
         let (node, share) = (Rc::clone(node), self.share.clone());
         self.waits = Some(Box::pin(async move { node.state().turns.next(&share).await }));
@@ -253,10 +253,10 @@ fn take<N: Tasks + Watching>(
 ) -> Result<(), Status> {
     let request = decode::<WatchRequest>(message)?;
     if matches!(request.request_union, Some(RequestUnion::CreateRequest(_))) {
-        // Subscribe before the watcher is created, so that no event is compacted before this shard has read it.
+        // Subscribe this shard to the store's changes before creating the watcher, so that compaction spares unread events.
         node.set_watching(true);
     }
-    // Deliver pending events before handling the request. Even if some remain, a new watcher begins after the newest revision.
+    // Deliver pending events to existing watchers first. A new watcher without a start revision gets none of those that remain.
     deliver_events(&**node);
     let published = node.published();
     let mut hub = node.state().watchers.borrow_mut();
@@ -284,7 +284,7 @@ fn watcher<N: Tasks>(
 ) -> Result<Option<Owner>, Rejected> {
     let auth = view.auth();
     if !auth.is_enabled() {
-        // Record the certificate's user, so that the watch can continue if authentication is enabled later.
+        // Record the client certificate's common name as the user, so that the watch can go on if auth is enabled later.
         let name = credentials.client.common_name.clone();
         return Ok(name.map(|user| Owner { user, password_hash: None }));
     }

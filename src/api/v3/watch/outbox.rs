@@ -90,7 +90,7 @@ impl Batch {
         self.watch_ids.len() - self.taken
     }
 
-    /// Advances to the batch's next watcher, and returns its `WatchResponse` without the events.
+    /// Advances to the next watcher that gets these shared events, and returns its `WatchResponse` without the events.
     fn head(&mut self, header: ResponseHeader) -> WatchResponse {
         let watch_id = self.watch_ids.get(self.taken).copied().unwrap_or(NO_WATCH_ID);
         self.taken += 1;
@@ -170,7 +170,7 @@ impl Outbox {
         self.queue.push_back(queued);
     }
 
-    /// Drops the queued events of a watcher, and the progress notifications that would cover them.
+    /// Drops the queued events of watcher `id`, and the queued progress notifications, which would imply that they were sent.
     pub(super) fn drop_events(&mut self, id: i64) {
         self.queue.retain_mut(|queued| match queued {
             Queued::Response { is_progress, watch_id, .. } => {
@@ -187,7 +187,7 @@ impl Outbox {
         self.bytes = self.queue.iter().map(Queued::cost).sum();
     }
 
-    /// Dequeues the next watch responses, and counts their events. Responses with events use `header` with its revision replaced.
+    /// Dequeues watch responses, and counts their events. A response with events gets `header`, but keeps its queued revision.
     pub(super) fn take(&mut self, header: ResponseHeader) -> Option<(Output, usize)> {
         let (mut frames, mut events) = (Frames::default(), 0);
         while let Some(next) = self.queue.front_mut() {

@@ -82,7 +82,7 @@ pub(super) struct Stream {
     pub(super) outbox: Outbox,
     pub(super) waker: Option<Waker>,
     pub(super) watchers: BTreeMap<i64, Watcher>,
-    /// Ids of watchers that compaction has ended. As in etcd, they are taken until the client cancels them.
+    /// Ids of watchers that compaction has ended. As in etcd, no new watcher may use one until the client cancels it.
     pub(super) retired: BTreeSet<i64>,
     pub(super) id_next: i64,
     /// The ids of the lagging watchers, which catch up from the history.
@@ -107,7 +107,7 @@ impl Stream {
         }
     }
 
-    /// Wraps a new watcher's owner in an `Arc`, which is shared with the previous watcher if both have the same owner.
+    /// Wraps a new watcher's user in an `Arc`. To save memory, reuses the previous watcher's `Arc` if the user is the same.
     pub(super) fn share(&mut self, owner: Option<Owner>) -> Option<Arc<Owner>> {
         if self.owner.as_deref() != owner.as_ref() {
             self.owner = owner.map(Arc::new);

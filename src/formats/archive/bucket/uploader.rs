@@ -30,8 +30,8 @@ use crate::archive::{Status, Time};
 
 /// Prefix of the object `cluster-ID`, whose name shows which cluster owns the archive.
 const OWNER: &str = "cluster";
-/// Replaces the id in the owner object's name once that cluster has lost its data. Every member then treats the bucket as
-/// another cluster's.
+/// Suffix of the marker object `cluster-lost`, which a leader writes if the bucket has revisions that its cluster has lost.
+/// Members that see the marker refuse to upload, unless `--restore-from` names this bucket.
 const LOST: &str = "lost";
 const LOSS: &str = "it has data that this cluster has lost. Restore them with --restore-from in empty directories. To keep this \
                     cluster's data, use another prefix, or add --restore-from with this URL";
@@ -54,7 +54,7 @@ pub struct Settings {
     pub cluster: ClusterId,
     /// Whether the cluster was restored from this bucket, so that it may continue there with another cluster id.
     pub takes_over: bool,
-    /// A local file that records how far the bucket has this member's history: the timeline, and its last entry.
+    /// A local file that names the last raft entry known to be in the bucket, so that uploads can continue after a restart.
     pub progress: PathBuf,
 }
 
@@ -65,7 +65,7 @@ impl Settings {
     }
 }
 
-/// The member's state as passed to `Uploader::step`. Each entry applied in `view` is in the upload backlog, unless it was lost.
+/// The member's state as the uploader sees it. The entries applied in `view` must have been passed to the uploader, or dropped.
 pub(in crate::archive) struct Seen {
     pub(in crate::archive) view: View,
     /// Whether the member leads, and has applied all entries of earlier leaders.
@@ -80,17 +80,19 @@ pub(in crate::archive) struct Uploader {
     backlog: Backlog,
     /// The bucket's objects, and the time of the last full listing. `None` after an error.
     listing: Option<(Listing, Instant)>,
-    /// The id of the bucket's timeline that matches this member's log, and its last known entry. `None` if no match is known.
+    /// Where uploads continue: the bucket's timeline (one branch of history) and its last entry. `None` unless that entry is
+    /// known to match this member's log.
     checked: Option<(u64, Moment)>,
     base: Option<(Piece, Export, Upload)>,
-    /// When to check the bucket next, and whether that is a retry after an error, which never happens early.
+    /// When to list the bucket and upload next. `true` marks a retry after an error, which even a large backlog does not hasten.
     due: (Instant, bool),
     has_led: bool,
     expires: Instant,
 }
 
 impl Uploader {
-    /// Sets `needed` from the progress file, so that the member's start queues the log entries that the bucket may lack.
+    /// Sets `needed` to the first raft entry not known to be in the bucket, so that the replay at a start queues it and all later
+    /// ones for upload.
     pub(in crate::archive) fn announce_needs(settings: &Settings, needed: &Needed) {
         needed.set(settings.read_progress().map(|(_, end)| end.index.next()));
     }
@@ -127,7 +129,8 @@ impl Uploader {
         let is_urgent = match seen.leads {
             _ if is_ending => self.base.is_none(),
             true => self.backlog.bytes >= LOG_BYTES,
-            // A follower with a large backlog lists the bucket early, at most once a second, to drop uploaded entries.
+            // A follower keeps entries in memory until it sees that the leader has uploaded them. If they pile up, it lists the
+            // bucket before the upload interval is over, at most once a second.
             false => {
                 self.backlog.bytes >= 2 * LOG_BYTES
                     && now + self.settings.interval >= due + ARCHIVE_RETRY_MIN
@@ -163,8 +166,8 @@ impl Uploader {
         if seen.leads {
             self.upload(seen)?;
         } else if is_ending {
-            // At shutdown a follower uploads too, even if log objects then overlap: a stopping leader has transferred its
-            // leadership by now, and the whole cluster may be stopping.
+            // At shutdown a follower uploads too: it may be the former leader, and the new one may be stopping as well. Entries
+            // that are uploaded twice do no harm.
             self.listing.iter().try_for_each(|(listing, _)| self.check_owner(listing, false))?;
             self.upload_logs()?;
         }
@@ -198,7 +201,8 @@ impl Uploader {
 
     fn check_owner(&self, listing: &Listing, leads: bool) -> Result<(), Error> {
         let own = format!("{}\n", self.settings.cluster);
-        // The owner's id is in the object's name, because members may list objects but not read them.
+        // An object named `cluster-ID` shows which cluster owns the bucket. The id is in the name, because members may only have
+        // permission to list objects, not to read them.
         let name = |cluster: &str| format!("{OWNER}-{}", cluster.trim_end());
         let owners = listing.client.list(Some(OWNER))?.into_iter().map(|(name, _)| name);
         let owners: Vec<String> = owners.filter(|it| it.starts_with(&name(""))).collect();
@@ -218,16 +222,16 @@ impl Uploader {
         Ok(())
     }
 
-    /// Stops uploads by a leader that lacks the bucket's newest revision: they would hide that revision and let it expire.
-    /// Comparing cluster ids misses this, because a cluster that was wiped has its former id.
+    /// Fails if the bucket has a newer revision than this leader. Uploads of older data would become the archive's newest state,
+    /// and retention would delete the newer data. Cluster ids cannot reveal this: a wiped cluster gets its former id again.
     fn check_not_behind(&mut self, seen: &Seen) -> Result<(), Error> {
         let last = self.listing().catalogue.pieces().last().copied();
         let Some(last) = last.filter(|it| it.end.revision > seen.view.revision()) else {
             return Ok(());
         };
         if self.checked.is_some_and(|(timeline, _)| timeline == last.timeline) {
-            // The bucket is ahead of this member, but no data loss is recorded there: another member leads by now, or the data
-            // directory is an older copy.
+            // The bucket continues this member's own history, so fail without marking the cluster's data as lost: either another
+            // member leads by now, or the data directory is an older copy.
             let revision = last.end.revision;
             return Err(
                 self.refusal(format!("it has revision {revision}, which this member lacks"))
@@ -247,7 +251,7 @@ impl Uploader {
     /// Records in `checked` whether the bucket's last entry matches this member's log, so that uploads can continue after it.
     fn check(&mut self, seen: &Seen) {
         let Some(last) = self.listing().catalogue.pieces().last().copied() else {
-            // The bucket has no snapshot or log yet. Keep the chosen timeline only while its base snapshot is being uploaded.
+            // The bucket has no snapshot or log, so forget the upload position, unless a base snapshot is being uploaded.
             return self.checked = self.checked.filter(|_| self.base.is_some());
         };
         if self.base.as_ref().is_some_and(|(base, ..)| {
@@ -297,7 +301,7 @@ impl Uploader {
         Ok(())
     }
 
-    /// Whether a new base snapshot is due: the logs after the newest one are too large or too many, or it is too old.
+    /// Whether a new base snapshot is due: the last one is too old, or the log objects since then are too large or too many.
     fn is_base_due(&self, span: &Span, time: Time) -> bool {
         let Some((listing, _)) = &self.listing else { return false };
         let ((base, logs), retention) = (span.files_from(|_| true), self.settings.retention);
@@ -366,7 +370,7 @@ impl Uploader {
         Ok(())
     }
 
-    /// Frees the entries that the bucket has, and updates the metrics.
+    /// Drops raft entries from memory once they are in the bucket, and records the upload position on disk and in the metrics.
     fn record_progress(&mut self) {
         let Some((timeline, end)) = self.checked else { return };
         self.backlog.keep_from(end.index);
@@ -375,7 +379,7 @@ impl Uploader {
         newest.inspect(|span| self.status.complete(span.end()));
         let text = Piece { timeline, kind: Kind::Base, first: end.index, end }.name() + "\n";
         if fs::read_to_string(&self.settings.progress).ok().as_ref() != Some(&text) {
-            // Ignore a failed write: without the progress file, a restart only causes a new base snapshot.
+            // Ignore a failure to save the upload position: at worst, the member uploads a new base snapshot after a restart.
             fs::write(&self.settings.progress, text).ok();
         }
     }

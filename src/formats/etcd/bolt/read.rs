@@ -19,7 +19,7 @@ use super::{
 };
 use crate::etcd::map;
 
-/// Depth limit of a bucket's tree. A branch has at least two children, so no database that fits on a disk is deeper.
+/// Depth limit of a bucket's B+tree. Each branch page has two or more children, so a deeper tree would not fit on any disk.
 const DEPTH_MAX: usize = 64;
 
 /// A database that is mapped into memory.
@@ -118,7 +118,7 @@ impl Meta {
             return Err(Error::NotEtcd("the file is empty".to_owned()));
         }
         let first = Self::at(file, 0);
-        // Page 1 begins where page 0 ends. If page 0 is damaged, page 1 is found by its own page size.
+        // The second meta page's offset is the page size, which the first one stores. If the first is damaged, try all sizes.
         let second = match first {
             Some(first) => Self::at(file, first.page_bytes),
             None => std::iter::successors(Some(PAGE_BYTES_MIN), |size| Some(size * 2))
@@ -216,7 +216,7 @@ impl<'a> Page<'a> {
         Ok(Self { id, bytes, is_leaf: kind == KIND_LEAF, count })
     }
 
-    /// The four 32-bit fields of element `index`, and the page's bytes from that element on.
+    /// The header of the page's element `index` as four `u32`, and the page's bytes from that header on.
     fn element(&self, index: usize) -> Result<([u32; 4], &'a [u8]), Error> {
         let bytes = self.bytes.get(PAGE_HEADER_BYTES + index * ELEMENT_BYTES..).unwrap_or_default();
         match (u32_at(bytes, 0), u32_at(bytes, 4), u32_at(bytes, 8), u32_at(bytes, 12)) {

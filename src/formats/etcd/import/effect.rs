@@ -49,9 +49,9 @@ impl Effect {
 /// Decides which learner additions in etcd's log took effect: etcd logs those beyond `--max-learners` too, and then rejects them.
 #[derive(Clone, Debug)]
 pub(super) struct LearnerLimit {
-    /// `--max-learners`. It applies only to entries after the database's consistent index.
+    /// The value of `--max-learners`. It decides only for log entries that etcd had not yet applied to its database.
     pub(super) max: u64,
-    /// Present and removed members in the database: etcd has accepted them.
+    /// Ids of the current and removed members in etcd's database. The log entries that added them must have taken effect.
     pub(super) accepted: BTreeSet<u64>,
 }
 

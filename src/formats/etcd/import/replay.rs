@@ -35,25 +35,25 @@ pub struct Report {
 #[derive(Debug)]
 pub struct Replay<'a> {
     pub log: &'a Log,
-    /// The newest `.snap` file that the log follows.
+    /// The newest undamaged `.snap` file that etcd's WAL records at a committed index.
     pub snapshot: Option<Snapshot>,
     /// The index after which the log's entries are applied to v2's store.
     pub begin: u64,
     /// Index of the last raft entry that etcd has applied to its bbolt database.
     pub consistent_index: u64,
-    /// The members in the database. Empty if the membership can be rebuilt from the `.snap` file or the log.
+    /// The members listed in etcd's bbolt database. Left empty if the `.snap` file or the WAL gives the whole membership.
     pub known_members: Vec<Member>,
     /// Whether the member is known to have run etcd 3.4 or earlier, which treats empty passwords differently.
     pub is_before_3_5: bool,
 }
 
-/// The settings of [`Replay::resume`], for a member that continues etcd's cluster.
+/// The settings of [`Replay::resume`], with which Urd takes over an etcd member's data and its place in the cluster.
 #[derive(Clone, Debug)]
 pub(super) struct Resumption {
-    /// Whether v2's keys and index come from the `.snap` file and the log. Otherwise the store keeps its own.
+    /// Whether to import v2's keys and index from etcd's `.snap` file and WAL. If false, the store's v2 data stay unchanged.
     pub(super) has_v2: bool,
     pub(super) learners: LearnerLimit,
-    /// The removed members in the database. Empty if the membership can be rebuilt from the `.snap` file or the log.
+    /// The removed members in etcd's bbolt database. Left empty if the `.snap` file or the WAL gives the whole membership.
     pub(super) known_removed: BTreeSet<u64>,
 }
 
@@ -66,8 +66,8 @@ pub struct Continuation {
 }
 
 impl<'a> Replay<'a> {
-    /// Updates a store that has the database's content: loads v2's keys, and applies the whole log. `now`, in nanoseconds of Unix
-    /// time, is for remaining TTLs in v2's events.
+    /// Loads v2's keys and applies etcd's whole WAL to `store`, which already has the content of etcd's bbolt database. The
+    /// remaining TTLs in v2's events are computed from `now`, in nanoseconds of Unix time.
     pub fn apply(self, store: &mut Store, now: i64) -> Result<Report, Error> {
         let entries = self.entries()?;
         let before = Position { index: self.begin, term: self.log.state.term };
@@ -88,7 +88,8 @@ impl<'a> Replay<'a> {
     ) -> Result<Continuation, Error> {
         let entries = self.entries()?;
         let (state, _) = self.end()?;
-        // Do not apply trailing empty entries of new leaders: kept in the raft log, they can reach a follower without a snapshot.
+        // Leave the empty entries of new leaders at the end of the WAL unapplied, so that they stay in Urd's raft log. A follower
+        // that lacks only those entries then needs no snapshot.
         let applied =
             entries.iter().rposition(|it| it.index <= state.commit && !it.data.is_empty());
         let (committed, tail) = entries.split_at(applied.map_or(0, |at| at + 1));
@@ -124,7 +125,7 @@ impl<'a> Replay<'a> {
             }
             last = Position { index: entry.index, term: entry.term };
         }
-        // A crash may have lost the hard state after the entries of a new term. In that case take their term, without a vote.
+        // If etcd crashed between writing a new term's entries and its hard state, use the last entry's term, with no vote.
         let HardState { term, vote, .. } = self.log.state;
         let (term, vote) = if term < last.term { (last.term, 0) } else { (term, vote) };
         if term.max(last.index) > RECEIVED_NUMBER_MAX {
@@ -218,7 +219,8 @@ impl Import<'_> {
         self.decoder.decode(entry).map_err(|reason| Error::Entry { index: entry.index, reason })
     }
 
-    /// Applies an entry; the store rejects the same requests as etcd did. Changes of members only raise v2's index in the store.
+    /// Applies an entry of etcd's WAL; the store rejects the same requests as etcd did. A membership change does not update the
+    /// store's members here. It only raises v2's index, because etcd keeps its members in its v2 store.
     fn apply(&mut self, entry: &Entry) -> Result<(), Error> {
         let effect = self.decode(entry)?;
         match &effect.command {

@@ -91,7 +91,7 @@ struct Internal {
     member_attributes_set: Option<MemberAttributesSet>,
 }
 
-/// Raises the cluster version, which is not imported.
+/// etcd's request to set its cluster version. It has no fields here, since the import ignores the version.
 #[derive(Clone, Copy, PartialEq, Message)]
 struct ClusterVersionSet {}
 
@@ -124,7 +124,7 @@ pub enum EntryContent {
 }
 
 impl EntryContent {
-    /// Decodes an entry of etcd's raft log. Skips v3 requests if `hashing`, which their passwords need, is `None`.
+    /// Decodes an entry of etcd's raft log. `hashing` is for the passwords in v3 requests; without it, v3 requests are skipped.
     pub fn decode(data: Bytes, hashing: Option<&Hashing<'_>>) -> Result<Self, String> {
         if let Some(request) = EtcdV2Request::decode_entry(data.clone()) {
             return Ok(Self::V2(request));
@@ -188,7 +188,8 @@ impl Internal {
         });
         let lease = lease.or(self.lease_revoke.map(Command::LeaseRevoke));
         let lease = lease.or(self.lease_checkpoint.map(|request| {
-            // etcd's lease checkpoints have no `as_of` index. `Effect::into_batch` later sets it to that of the previous entry.
+            // etcd does not record `as_of`, the raft index at which the leader read the remaining TTLs. `Effect::into_batch`
+            // later sets it to the index before this entry.
             let checkpoints = request.checkpoints;
             Command::LeaseCheckpoints(LeaseCheckpoints { as_of: 0, checkpoints })
         }));
@@ -231,10 +232,8 @@ pub struct Hashing<'a> {
 }
 
 impl Hashing<'_> {
-    /// Replaces a request's password by the hash that etcd has stored.
-    ///
-    /// Up to 3.4, etcd has passwords in its log and hashes each one, also an empty one. Later releases have hashes there, and
-    /// an empty hash locks the user out.
+    /// Clears the plain `password` of a request in etcd's log, and leaves the user's bcrypt hash in `hashed`. etcd up to 3.4 logs
+    /// plain passwords, and hashes even an empty one. Later releases log hashes, and an empty hash locks the user out.
     fn hash(&self, hashed: &mut String, password: &mut String, user: &str) -> Result<(), String> {
         let password = std::mem::take(password);
         let is_hashed_now = match (password.is_empty(), hashed.is_empty()) {
@@ -243,7 +242,8 @@ impl Hashing<'_> {
             (true, true) | (false, false) => self.is_before_3_5,
         };
         if !is_hashed_now {
-            // Re-encode the hash as canonical base64. The store would reject Go's laxer forms, and keep the former password.
+            // Re-encode the password hash as canonical base64. etcd accepts laxer base64, such as with line breaks, for which
+            // Urd's store would reject the request and keep the user's former password.
             if let Ok(hash) = GO_BASE64.decode(hashed.replace(['\r', '\n'], "")) {
                 *hashed = BASE64.encode(hash);
             }

@@ -17,7 +17,7 @@ use crate::etcd::snap::{self, Snapshot};
 use crate::etcd::wal::message::{HardState, Position};
 use crate::etcd::wal::{self, Log};
 
-/// The first version of etcd without the v2 API. Its log need not reach back to a `.snap` file.
+/// The first version of etcd without the v2 API. From then on, a log that lacks its first entries needs no `.snap` file.
 const FIRST_WITHOUT_V2: (u64, u64) = (3, 6);
 
 /// The database, log and `.snap` file of a stopped etcd member, opened and checked against each other.
@@ -29,7 +29,7 @@ pub struct Source {
     snapshot: Option<Snapshot>,
     /// Index of the last raft entry that etcd has applied to its database.
     consistent_index: u64,
-    /// The index after which the log's entries are applied to v2's store.
+    /// The raft index after which etcd's log is replayed to rebuild its v2 store: that of the `.snap` file, if there is one.
     begin: u64,
 }
 
@@ -40,7 +40,7 @@ impl Source {
         let member = member_folder(from)?;
         let folder = member.join("snap");
         let path = folder.join("db");
-        // The database comes first, because its lock shows whether etcd is running.
+        // Open etcd's database before its log, because the database's file lock shows whether etcd is still running.
         let database = open(&path)?;
         let log_folder = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
         let log = match Log::open(&log_folder) {
@@ -59,9 +59,10 @@ impl Source {
         Ok(source)
     }
 
-    /// Finds the `.snap` file that the log follows.
+    /// Finds the index at which the replay of etcd's log begins, and loads the newest committed `.snap` file, if there is one.
     fn find_begin(&mut self, folder: &Path) -> Result<(), Error> {
-        // Count the database's index as committed: etcd records a snapshot before the hard state that has its commit index.
+        // Entries applied to etcd's database are committed, even beyond the commit index in its log: etcd may have stopped after
+        // it logged a snapshot, and before it logged the matching hard state.
         let committed = self.log.state.commit.max(self.consistent_index);
         let places = self.log.snapshots.iter().filter(|place| place.index <= committed);
         let places: Vec<_> = places.copied().collect();
@@ -102,14 +103,14 @@ impl Source {
         Ok(())
     }
 
-    /// Applies the `.snap` file and the whole log to a store that has the database's content.
+    /// Applies etcd's `.snap` file and whole log to `store`, into which etcd's database must already be imported.
     pub fn complete(&self, store: &mut Store, now: i64) -> Result<Report, Error> {
         self.check_members(|_| false)?;
         self.replay()?.apply(store, now)
     }
 
-    /// Completes a store that has the database's content, for a member that continues etcd's cluster: with the committed entries,
-    /// the members and the position in the log. `learners_max` is the flag `--max-learners`.
+    /// Prepares `store` to replace this etcd member in its cluster: adds the committed log entries, the members and the raft
+    /// position. etcd's database must already be imported into `store`. `learners_max` is the flag `--max-learners`.
     pub fn resume(
         &self,
         store: &mut Store,
@@ -118,25 +119,27 @@ impl Source {
     ) -> Result<Continuation, Error> {
         let removed = self.ids(buckets::MEMBERS_REMOVED)?;
         let accepted = &self.ids(buckets::MEMBERS)? | &removed;
-        // Detect a restored snapshot of Urd: it has v2's keys in the database, and no cluster version until an etcd has run.
+        // Detect a database restored from a backup of Urd, on which no etcd has run yet: it has Urd's bucket and no cluster
+        // version. Its v2 keys are in the database, not in a `.snap` file.
         let is_of_urd = self.cluster_version()? == (0, 0) && self.bucket(buckets::URD)?.is_some();
         let resumption = Resumption {
-            // Ignore the v2 store of etcd 3.6 and later: they generate it for each `.snap` file, so members' indexes differ.
+            // Ignore the v2 store of etcd 3.6 and later: it is made anew for each `.snap` file, so members' v2 indexes differ.
             has_v2: !self.is_without_v2()? && !is_of_urd,
             learners: LearnerLimit { max: learners_max, accepted },
             known_removed: if self.is_log_cut() { removed } else { BTreeSet::new() },
         };
         let continuation = self.replay()?.resume(store, now, resumption)?;
-        // Compare the database with all members in the log, since a joining member may not be in its own database yet.
+        // To check that etcd's database and log are of one cluster, accept any member that both name: a member that has just
+        // joined may not be in its own database yet.
         let is_in_log = |id| store.members().get(id).is_some() || store.is_removed(id);
         self.check_members(|id| !self.is_log_cut() && is_in_log(MemberId(id)))?;
         Ok(continuation)
     }
 
-    /// Fails if etcd's database and log are of different clusters, which shows in their having no member in common. The log's
-    /// members are the one that wrote it and those that `is_in_log` accepts.
+    /// Fails if etcd's database and log are of different clusters: the database lists neither the member that wrote the log, nor
+    /// any member id for which `is_in_log` is true.
     fn check_members(&self, is_in_log: impl Fn(u64) -> bool) -> Result<(), Error> {
-        // Skip the check for a database that has applied nothing of the log: a restore by etcd 3.4 leaves former members in it.
+        // Accept any members in a database that has applied no log entry yet: a restore by etcd 3.4 keeps the old cluster's.
         if self.consistent_index <= self.begin && !self.is_log_cut() {
             return Ok(());
         }
@@ -199,8 +202,8 @@ impl Source {
         Ok(self.cluster_version()? >= FIRST_WITHOUT_V2)
     }
 
-    /// Whether the member ran etcd 3.4 or earlier; false without a cluster version. During an upgrade the cluster version is
-    /// still 3.4, so the key `term` counts as evidence of 3.5.
+    /// Whether the member ran etcd 3.4 or earlier; false without a cluster version. A member upgraded to 3.5 may still have
+    /// cluster version 3.4, and is recognized by the key `term` in its database's bucket `meta`.
     fn is_before_3_5(&self) -> Result<bool, Error> {
         let has_term = self.value(buckets::META, meta::TERM)?.is_some();
         Ok(!has_term && ((3, 0)..(3, 5)).contains(&self.cluster_version()?))

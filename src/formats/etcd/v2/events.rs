@@ -72,7 +72,7 @@ impl Hub {
 }
 
 impl Stored {
-    /// Encodes an event of Urd's store. An event that clients must not see gets the key `/0`, etcd's internal directory.
+    /// Converts a v2 event to etcd's form. An event that is hidden from clients gets the key `/0`, etcd's internal directory.
     pub(super) fn new(event: &Event, refresh: IsRefresh) -> Self {
         Self {
             action: event.action.name().to_owned(),

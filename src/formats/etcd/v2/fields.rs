@@ -54,7 +54,7 @@ impl Space {
 
 /// The path that a node of Urd's store has in etcd's.
 pub(super) fn etcd_path(path: &str) -> String {
-    // In Urd's store, paths of users and roles begin with `2/`, so they lack only the leading slash.
+    // A client's key `/x` in Urd is `/1/x` in etcd. A user or role `2/x` in Urd is `/2/x` in etcd.
     if path.starts_with('/') { format!("{CLIENTS}{path}") } else { format!("/{path}") }
 }
 

@@ -27,8 +27,8 @@ pub struct Stored<'a> {
 }
 
 impl Stored<'_> {
-    /// Calls `show` for this node, whose path must be `path`, and all nodes below it: a directory after its contents, and not
-    /// the root. Keys are etcd's paths. Stops at the first error of `show`.
+    /// Calls `show` for this v2 node and its descendants, children first, with their full paths as keys. Skips the root `/`.
+    /// Fails if this node's stored path is not `path`, or at the first error of `show`.
     pub fn read(
         self,
         path: &str,

@@ -68,7 +68,8 @@ impl EtcdV2Request {
         methods.contains(&request.method.as_str()).then_some(request)
     }
 
-    /// Converts the v2 request to its effect. TTLs in its events count from `now`; `history` is the size of v2's event history.
+    /// Converts etcd's v2 request to the change that Urd applies. `now` is the time from which v2 watch events compute their
+    /// remaining TTLs, and `history` is the number of such events to keep.
     pub fn change(self, now: i64, history: u64) -> Change {
         if self.method == "SYNC" {
             return Change::Expire(self.time);
@@ -77,7 +78,7 @@ impl EtcdV2Request {
             Some(Space::Cluster(path)) => return self.cluster(&path),
             Some(Space::Store(path)) => match path.as_str().strip_prefix('/') {
                 Some(_) => (path.as_str().to_owned(), false),
-                // The path is a user's or a role's: remove the directory number before its first slash.
+                // etcd keeps v2's users and roles in the directory `2`. Remove that prefix from the path.
                 None => (path.as_str().trim_start_matches(|it| it != '/').to_owned(), true),
             },
             None => return Change::None,

@@ -10,9 +10,9 @@ use urd_store::v2::{Counts, Ends, Node};
 use super::events::Stored;
 use super::fields::{AUTH, CLIENTS, CLUSTER, NEVER, etcd_path};
 
-/// Encodes `view` as the JSON of etcd's v2 store. `cluster` has the nodes below [`CLUSTER`] with whole paths, each directory
-/// before its contents. Clients' nodes, users and roles are included only with `has_keys`. Invalid UTF-8 in values is replaced,
-/// as in etcd's own files.
+/// Encodes `view` as the JSON of etcd's v2 store. `cluster` has the v2 nodes for members and cluster version, with full paths
+/// below [`CLUSTER`], parents first. Clients' keys, users and roles are included only if `has_keys`. Invalid UTF-8 in values is
+/// replaced, as in etcd's own files.
 pub fn store(view: &View, cluster: &[Node], has_keys: bool) -> Vec<u8> {
     let mut nodes = Nodes { json: br#"{"Root":"#.to_vec(), open: Vec::new() };
     let directory = |key: &str| Node { key: key.to_owned(), dir: true, ..Node::default() };
@@ -59,7 +59,7 @@ struct Nodes {
 }
 
 impl Nodes {
-    /// Writes a node into its directory.
+    /// Appends a v2 node to the JSON object of its parent directory, after closing the objects of deeper directories.
     fn add(&mut self, node: &Node) {
         let (directory, name) = node.key.rsplit_once('/').unwrap_or_default();
         while self.open.pop_if(|open| open.trim_end_matches('/') != directory).is_some() {
@@ -100,8 +100,8 @@ impl Nodes {
     }
 }
 
-/// The newest events, in a queue as long as etcd's. If there are none, watchers that continue at an earlier index get the
-/// error that their events are gone, because the first known index is the next one.
+/// Appends the newest v2 events to `json`, as etcd's fixed-size event history. An empty history starts at the next v2 index, so
+/// etcd answers a watch from an earlier index with the error that its events are cleared.
 fn events(view: &View, json: &mut Vec<u8>) {
     let index = view.v2_index();
     let from = (index + 1).saturating_sub(CAPACITY).max(view.v2_first_event());

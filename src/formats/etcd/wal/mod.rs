@@ -184,7 +184,7 @@ impl Log {
         const NOT_READABLE: &str = "a record is not readable";
         let record = Record::decode(message).map_err(|_| NOT_READABLE)?;
         if record.kind == CHECKSUM {
-            // A file must continue the checksum of the previous file. 0 means that there was none.
+            // Each WAL file begins with the previous file's final checksum. `self.checksum` is 0 if no file was read before.
             if self.checksum != 0 && record.checksum != u64::from(self.checksum) {
                 return Err(
                     "the file does not follow the one before: the checksum at its beginning is another one",

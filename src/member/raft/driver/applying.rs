@@ -34,20 +34,20 @@ pub(crate) struct ApplyQueue {
     entries: VecDeque<Entry>,
     /// Bytes of data in `entries`.
     bytes: usize,
-    /// The decoded requests of the first queued entry, if it is partly applied or waits until earlier entries are published.
+    /// The decoded requests of the next entry to apply, kept while it is paused or waits for earlier entries to be published.
     first: Option<Prepared>,
     prepared: BTreeMap<Index, (Term, Prepared)>,
     /// Whether the entry that is being applied has changed the table of members so far.
     has_changed_members: bool,
-    /// The last entry that may be applied; see [`ApplyQueue::set_limit`].
+    /// Index of the last entry that may be applied. Later ones are held back, for example until their pages are prefetched.
     limit: Index,
     /// Remaining budget for applying entries in this pass of the member's loop, in units of about one copied byte.
     work: usize,
     /// Units of work that the current pass has spent on applying entries.
     spent: usize,
     turn: usize,
-    /// Term and index of the log's last entry when this member started. A restart invalidates auth tokens, so replaying the
-    /// logins up to this entry must not report them again.
+    /// Term and index of the log's last entry when this member started. Logins up to this entry create no auth tokens when they
+    /// are replayed, because a restart must invalidate the tokens.
     last_at_start: (u64, u64),
 }
 
@@ -121,7 +121,7 @@ impl ApplyQueue {
         self.turn = self.turn_max();
     }
 
-    /// Stores the decoded batch and key look-ups that were prefetched for an entry. They are dropped if the entry is replaced.
+    /// Keeps an entry's decoded batch and key look-ups until it is applied. They are ignored if a new leader overwrites it.
     pub(crate) fn add_prepared(&mut self, index: Index, term: Term, new: Prepared) {
         match self.prepared.get_mut(&index) {
             Some((of, prepared)) if *of == term => prepared.look_ups.extend(new.look_ups),
@@ -221,8 +221,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         let store = self.state.store();
         output.lease_changes.extend_from_slice(store.lease_changes());
-        // Do not report auth changes that are replayed after a restart. Terms are compared first: a new leader may have replaced
-        // the log's last entries.
+        // Skip the auth changes of entries from before this start, so that replayed logins revive no tokens. The index alone does
+        // not identify those entries: a new leader may have overwritten the log's end.
         if (entry.term, entry.index) > self.queue.last_at_start {
             output.auth_changes.extend_from_slice(store.auth_changes());
         }

@@ -11,7 +11,7 @@ use super::Driver;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogSize {
     pub entries: u64,
-    /// Bytes of data in the entries.
+    /// Total size of the raft entries' data, in bytes.
     pub bytes: usize,
 }
 
@@ -69,8 +69,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Some(job)
     }
 
-    /// Completes a background job of the storage engine, and trims the log after a checkpoint. If a checkpoint has found the disk
-    /// full, a later one may succeed.
+    /// Completes a background job of the storage engine, and trims the log after a checkpoint. A checkpoint that failed on a full
+    /// disk leaves the log as it is, and can be tried again.
     ///
     /// # Errors
     /// The job has failed, was canceled or found no space ([`Engine::finish`](urd_engine::Engine::finish)).

@@ -19,7 +19,7 @@ pub(super) struct ElectionTimeout {
 impl ElectionTimeout {
     pub(super) fn new(options: &Options) -> Self {
         let Options { member, start_id, is_reluctant, .. } = *options;
-        // The member's id is hashed into the seed, so that members with similar ids and start ids draw different timeouts.
+        // Hash the member id first: a plain XOR with `start_id` could give two members the same seed, and so equal timeouts.
         let random = SplitMix64::new(SplitMix64::new(member.0).draw() ^ start_id);
         Self { random, role: (u64::MAX, StateRole::Follower, false), ticks: 0, is_reluctant }
     }

@@ -32,7 +32,8 @@ pub(super) fn check_history(message: &Message, node: &Node) -> Result<(), Fatal>
             Err(Fatal::Diverged { leader, index: conflict, committed })
         }
         MessageType::MsgSnapshot => {
-            // Check only a snapshot at the commit index: raft-rs ignores older ones, whose terms this member may not know.
+            // Compare the snapshot's term with the log's only if the snapshot is exactly at the commit index. The log may no
+            // longer have the terms of older entries, and raft-rs ignores older snapshots anyway.
             let metadata = message.get_snapshot().get_metadata();
             let index = metadata.index;
             if index != committed || log.match_term(index, metadata.term) {
@@ -68,15 +69,15 @@ pub(super) fn must_ignore(
         MsgAppendResponse => {
             is_current && leads && !message.reject && message.index > raft.raft_log.last_index()
         }
-        // A candidate requests votes only once its entries are durable. Ignore an earlier vote, or raft-rs would lead too soon.
+        // Ignore votes while this candidate has entries that are not durable: it has sent no vote request yet, and must not win.
         MsgRequestVoteResponse if raft.state == StateRole::Candidate => {
             is_current && node.has_undurable_entries()
         }
         MsgRequestPreVoteResponse | MsgRequestVoteResponse => node.must_not_campaign(applied),
-        // Ignore a proposal that was forwarded for another term (in `log_term`): its sender may have proposed it again.
+        // A forwarded proposal is valid only in the term in `log_term`: after a leader change, its sender may propose it again.
         MsgPropose => message.log_term != 0 && message.log_term != raft.term,
-        // Do not campaign while raft-rs' applied index lags, or as a sole voter with entries that are not durable: raft-rs would
-        // panic. This holds for a leader too, since a message of a later term first makes it a follower.
+        // Ignore an order to campaign if raft-rs would panic: its applied index lags the store's, or this is a sole voter with
+        // entries that are not durable. Check on a leader too: a message of a later term makes it step down and then campaign.
         MsgTimeoutNow => node.must_not_campaign(applied) || node.would_win_undurable(),
         _ => false,
     }

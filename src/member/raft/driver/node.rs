@@ -13,7 +13,7 @@ pub struct Node {
     pub(super) stage: Stage,
 }
 
-/// Whether this member still belongs to the group.
+/// Whether this member belongs to the cluster, was removed but still runs raft, or has stopped raft.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     Member,
@@ -127,9 +127,8 @@ impl Node {
 
     /// Whether an election would make raft-rs panic. `applied` is the last entry in the store.
     ///
-    /// - After the installation of a snapshot, raft-rs may not know yet that it is durable, and would look for entries
-    ///   before it.
-    /// - A sole voter wins the election at once, and all of its entries must be durable then.
+    /// - Until raft-rs knows that an installed snapshot is durable, it would look for entries that the snapshot has replaced.
+    /// - A sole voter wins at once, and raft-rs requires all entries of a new leader to be durable.
     pub(super) fn must_not_campaign(&self, applied: Index) -> bool {
         let raft = &self.raw.raft;
         let is_lagging = raft.raft_log.applied < applied.0;
@@ -188,7 +187,7 @@ impl Node {
         self.raw.raft.step(message)
     }
 
-    /// Drops the snapshot messages that raft-rs queued in a former leadership: the data that they announce may have changed.
+    /// Drops unsent `MsgSnapshot`s from a term in which this member no longer leads: the snapshot they describe may be outdated.
     pub(super) fn drop_former_snapshots(&mut self) {
         let raft = &mut self.raw.raft;
         let (leads, term) = (raft.state == StateRole::Leader, raft.term);
@@ -197,8 +196,8 @@ impl Node {
         });
     }
 
-    /// Reports the applied index to raft-rs, capped at what raft-rs knows to be committed and durable. The cap matters right
-    /// after the installation of a snapshot.
+    /// Reports the applied index to raft-rs, capped at raft-rs' committed and persisted indexes. The store can be ahead of those
+    /// right after a snapshot is installed.
     pub(super) fn report_applied(&mut self, applied: Index) {
         let log = &self.raw.raft.raft_log;
         let applied = applied.0.min(log.committed).min(log.persisted);

@@ -28,8 +28,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             return Err((Unavailable::NoLeader, proposal));
         }
         let (now, term) = (self.clock.now, self.node.raw.raft.term);
-        // `is_bound`: only this term's leader can append the proposal, so it is safe to repeat if a new term lacks it. That holds
-        // for a leader's own proposals, and for forwarded ones if the cluster version makes leaders check the term.
+        // A proposal is bound if only this term's leader can append it. If it is lost in a change of leader, it can then be
+        // repeated without being applied twice. A follower's proposal is bound only with the feature `BoundProposals`.
         let is_bound = self.node.raw.raft.state == StateRole::Leader
             || self.members().version().has(Feature::BoundProposals);
         self.pending.insert(id, (now, term), is_bound, proposal);
@@ -42,7 +42,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// Registers a membership change, a batch of one command, as pending. Returns the raft entry context that the leader passes
-    /// to [`Driver::propose_change`]. `proposal` is returned later, as for [`Driver::propose`].
+    /// to [`Driver::propose_change`]. The caller gets `proposal` back with the change's outcome, or when that stays unknown.
     pub fn register_change(&mut self, batch: &[u8], proposal: P) -> Bytes {
         let id = self.pending.next_id();
         self.pending.insert(id, (self.clock.now, self.node.raw.raft.term), false, proposal);
@@ -54,7 +54,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.pending.take(context)
     }
 
-    /// Proposes a membership change that a member has registered.
+    /// Proposes a membership change on the leader. `context` has the proposal's id and the encoded change.
     ///
     /// A leader does not propose its own removal, but transfers leadership. Then clients do not wait for an election, and
     /// the next leader can report the outcome.

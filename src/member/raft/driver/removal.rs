@@ -9,7 +9,8 @@ use super::super::conf_state;
 use super::node::{Node, Stage};
 use super::stall::Disks;
 
-/// Whether this member starts as removed, and raft's initial configuration. A removed member still lists itself as a voter.
+/// Whether this member starts as removed, and raft's initial configuration. A removed member still lists itself as a voter,
+/// because peers that do not know of the removal may need its vote or its entries.
 pub(super) fn at_start(own: MemberId, store: &Store) -> (Stage, ConfState) {
     let mut conf = conf_state::of_members(store.members());
     if !store.is_removed(own) {
@@ -48,8 +49,8 @@ impl Removal {
     /// Transfers leadership before the removal of this leader is proposed. False if it should propose the removal itself.
     pub(super) fn transfers_first(&mut self, node: &mut Node, disks: &Disks) -> bool {
         let others = node.other_voters().count();
-        // Try to transfer leadership only once a term, since maybe no other member can lead, and then propose the removal. With
-        // two voters keep trying: after this leader has left, no member could inform the remaining voter of the removal.
+        // If a leadership transfer was already tried in this term, this leader proposes its own removal: maybe no other member
+        // can lead. With two voters it keeps trying to transfer, since no third one could inform the other of the removal.
         if others == 0 || others > 1 && self.transferred_in == node.term() {
             return false;
         }

@@ -25,7 +25,7 @@ const WINDOW_ENTRIES_MAX_ALONE: usize = 64;
 pub(super) struct Retention {
     /// Number of applied entries to keep while no follower catches up after a snapshot.
     entries: usize,
-    /// Followers that got a snapshot, each with the last entry that it does not need any more.
+    /// Followers that catch up after a snapshot, each with the log index after which entries must stay in memory for it.
     catching_up: BTreeMap<MemberId, Index>,
 }
 
@@ -98,7 +98,7 @@ impl Retention {
 impl<D: Disk, P, R> Driver<D, P, R> {
     /// Reports to raft-rs that the transfer of the snapshot at `index` to `member` has ended.
     pub fn report_snapshot(&mut self, member: MemberId, index: Index, is_installed: bool) {
-        // Ignore a delayed report: the member may have acknowledged the snapshot already, and may be getting the next one.
+        // Ignore the result of a transfer that raft-rs no longer waits for: the follower may be getting a newer snapshot by now.
         let progress = self.node.raw.raft.prs().get(member.0);
         let is_awaited = progress.is_some_and(|progress| {
             progress.state == ProgressState::Snapshot && progress.pending_snapshot == index.0
@@ -113,8 +113,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
     }
 
-    /// Returns a `MsgSnapshot` and the published view, for the [repair](crate::repair) of member `to`. The message has `reject`
-    /// set, so that the receiver does not take the sender for a leader.
+    /// Returns a `MsgSnapshot` and the published view, for the [repair](crate::repair) of member `to`. In raft only leaders send
+    /// snapshots, so the message's `reject` flag marks this one as no claim to leadership.
     pub(crate) fn announce_repair(&mut self, to: MemberId) -> (Message, View) {
         let (view, raft) = (self.published().clone(), &mut self.node.raw.raft);
         let (from, term) = (raft.id, raft.term);
@@ -151,7 +151,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             !self.store().engine().has_jobs(),
             "invariant: no job uses the replaced files"
         );
-        // Step the message before the in-memory log restarts, or raft-rs would find its index there and skip the snapshot.
+        // Pass `MsgSnapshot` to raft-rs before resetting the in-memory log: raft-rs skips a snapshot whose index is in its log.
         self.node.raw.step(message)?;
         assert!(self.node.raw.snap().is_some(), "invariant: raft-rs accepts snapshot {applied}");
         self.node.raw.mut_store().restart((applied, term));

@@ -27,7 +27,8 @@ enum Tick {
 /// How fast a disk has been lately.
 #[derive(Clone, Copy, Debug, Default)]
 struct Speed {
-    /// Raft ticks with an overdue write minus ticks with a timely one, kept between 0 and three election timeouts.
+    /// The disk's lateness: +1 for a raft tick with an overdue log write, -1 for one with a timely write. It stays between 0 and
+    /// the number of ticks in three election timeouts.
     late: u32,
     /// Raft ticks with a timely write since the last tick with an overdue one.
     in_time: u32,
@@ -56,7 +57,8 @@ impl Speed {
         std::mem::replace(&mut self.is_slow, is_slow) != is_slow
     }
 
-    /// Whether ticks with an overdue write outnumber the timely ones by one and a half election timeouts or more.
+    /// Whether the disk is persistently late: raft ticks with an overdue log write outnumber those with a timely one by at least
+    /// 1.5 times `timeout`, the election timeout in ticks.
     fn is_late(&self, timeout: u32) -> bool {
         2 * self.late >= 3 * timeout
     }

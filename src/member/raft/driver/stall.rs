@@ -38,7 +38,7 @@ struct OldestWrite {
     write: WriteNumber,
     /// Number of whole raft ticks for which the oldest unfinished WAL write has been in flight.
     ticks: u64,
-    /// The log's last index when a WAL write had been in flight for half an election timeout. `None` until then.
+    /// The log's last index at the moment when this write got stuck (in flight for half an election timeout). `None` until then.
     stuck_at: Option<Index>,
     /// Whether the last tick found a voter with a working disk to which leadership could be transferred.
     had_successor: bool,
@@ -85,7 +85,8 @@ impl Disks {
         best.map(|(id, _)| id).filter(|_| node.raw.raft.state == StateRole::Leader)
     }
 
-    /// Ticks raft-rs, unless a WAL write stalls: then a leader only sends heartbeats, or transfers leadership if that helps.
+    /// Ticks raft-rs, unless a WAL write stalls. Then a leader only sends heartbeats, and transfers leadership if the stall lasts
+    /// and a follower's disk works.
     pub(super) fn tick(&mut self, node: &mut Node, writer: &LogWriter<impl Disk>, clock: &Clock) {
         self.observe_oldest_write(node, writer);
         let stalls = (1..clock.request_timeout).contains(&self.oldest_write.ticks);
@@ -114,9 +115,9 @@ impl Disks {
         }
     }
 
-    /// Transfers leadership if this leader's disk is stuck: it cannot serve, although its heartbeats continue. Two ticks in a row
-    /// must find a follower with a working disk, because after a stall of a shared disk, a follower's write may complete just
-    /// before the leader's.
+    /// Transfers leadership if this leader's disk is stuck: it cannot serve, but its heartbeats prevent an election. Requires a
+    /// follower with a working disk on two ticks in a row. Otherwise a shared disk that recovers, and completes a follower's
+    /// write just before the leader's, would cause a needless transfer.
     fn leave_a_stuck_disk(&mut self, node: &mut Node, now: u64) {
         let Some(stuck_at) = self.oldest_write.stuck_at else { return };
         if node.raw.raft.state != StateRole::Leader || node.is_transferring() {
@@ -137,7 +138,7 @@ impl Disks {
 fn test_other_disks(node: &mut Node, writer: &LogWriter<impl Disk>) {
     let leads = node.raw.raft.state == StateRole::Leader;
     if leads && !node.is_alone() && !node.is_transferring() && writer.has_space(1, 0) {
-        // An error is ignored: if the empty entry is dropped, a client's next entry tests the followers' disks.
+        // If raft drops this empty entry, ignore it: the next client write also shows which followers' disks work.
         node.step_proposal(Entry::default()).ok();
     }
 }

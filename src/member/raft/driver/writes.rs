@@ -14,14 +14,14 @@ use crate::raft::fatal::Fatal;
 use crate::raft::output::Write;
 use crate::raft::pending::ProposalId;
 
-/// Raft ticks without a log write after which a sync marker is written. As long as an election by default: less would
-/// double the writes of clients that put once in a while.
+/// Raft ticks without a log write after which a sync marker is written; equal to the default election timeout. With fewer, a
+/// marker would follow each put of a client that writes only now and then, and double the disk writes.
 pub(crate) const SYNC_MARKER_TICKS: u64 = 10;
 /// Upper bound of the bytes that a raft entry takes in the write-ahead log in addition to its data.
 const ENTRY_HEAD_BYTES: usize = entry::HEAD_BYTES + ProposalId::BYTES + urd_wal::ENTRY_BYTES;
 
-// The entries of one message must fit in an empty segment. Otherwise the receiver would wait for space forever. A mebibyte
-// covers what the log itself reserves.
+// The entries of one raft message must fit in an empty log segment, or its receiver would wait for space forever. 1 MiB is
+// allowed for the segment's own overhead.
 const _: () = assert!(
     limits::PEER_ENTRIES_PER_MESSAGE_MAX * ENTRY_HEAD_BYTES
         + limits::PEER_MESSAGE_BYTES_MAX
@@ -181,7 +181,8 @@ impl<D: Disk> LogWriter<D> {
             !is_snapshot,
             "invariant: a follower needs a snapshot after a response in this term"
         );
-        // Never attach the raft message to a log write later than `write`: newer messages would overtake it.
+        // Queue the raft message with the last log write up to `write`. If it waited for a later one, newer messages could be
+        // sent before it.
         let awaited = self.in_flight.iter_mut().rfind(|it| it.write <= write);
         awaited.expect("invariant: the write is in flight").messages.push(message);
     }
@@ -214,7 +215,7 @@ impl<D: Disk> LogWriter<D> {
     pub(super) async fn close(mut self, writes_commit: bool) -> Result<(), CloseError> {
         let state = self.unwritten.take().filter(|_| writes_commit);
         let state = state.map(|it| entry::encode_hard_state(&it));
-        // A refused append, as on a full disk, is ignored: the log keeps its former commit index, as after a crash.
+        // If the log refuses the final hard state, as on a full disk, close anyway: a crash also leaves an older commit index.
         if let Some(Ok(write)) = state.map(|state| self.log.append(Some(&state), &[])) {
             let completed = write.done.await?;
             self.log.completed(completed);
@@ -228,7 +229,8 @@ impl<D: Disk> LogWriter<D> {
 pub(super) struct Barriers {
     /// The log write in flight that has the newest term or vote. Messages that depend on either wait for it.
     pub(super) vote: Option<WriteNumber>,
-    /// A committed membership change, and the log write in flight with its commit index. Messages that report the commit wait.
+    /// The index of a committed membership change, and the log write in flight that records its commit. Messages from which a
+    /// peer would learn of the commit wait for that write.
     pub(super) change: Option<(Index, WriteNumber)>,
 }
 
@@ -246,7 +248,7 @@ impl Barriers {
     }
 }
 
-/// Whether a raft message needs none of this member's log writes in flight. A heartbeat response needs only a durable term.
+/// Whether a raft message may be sent before this member's log writes in flight are durable.
 fn is_independent(message: &Message, is_vote_in_flight: bool) -> bool {
     match message.get_msg_type() {
         MessageType::MsgPropose | MessageType::MsgReadIndex => true,

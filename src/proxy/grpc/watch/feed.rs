@@ -60,7 +60,7 @@ impl Topic {
 /// Events of one or more whole revisions, encoded as fields of a `WatchResponse`.
 pub(super) struct Batch {
     bytes: Bytes,
-    /// The revision of each event, and the offset at which its encoding ends.
+    /// For each event of the batch: its revision, and the offset in `bytes` at which it ends.
     ends: Vec<(i64, usize)>,
 }
 
@@ -132,15 +132,15 @@ pub(super) enum State {
 pub(super) struct Feed {
     pub(super) topic: Topic,
     pub(super) state: State,
-    /// The first revision from which the feed has, or will get, all events. `None`: it watches from the current revision, which
-    /// the cluster has not reported yet.
+    /// The first revision from which this shared watch has, or will get, all events. `None`: it starts at the cluster's current
+    /// revision, which is not known yet.
     pub(super) begin: Option<i64>,
     /// The first revision whose events have not arrived yet.
     pub(super) next: i64,
     /// Whether the cluster has confirmed the creation of this shared watch at least once.
     pub(super) is_confirmed: bool,
-    /// The feed has caught up once it has the events of this revision: the cluster's revision when the feed was confirmed or
-    /// paused, or the feed's start revision if that is later.
+    /// Watchers without a start revision may join this shared watch only once it has passed this revision: the cluster's revision
+    /// when the watch was created or paused, or the watch's start revision if that is in the future.
     pub(super) caught_up_after: i64,
     pub(super) watchers: BTreeSet<usize>,
     pub(super) arriving: Arriving,
@@ -194,8 +194,8 @@ impl Feed {
         Ok(usize::try_from(place).ok().and_then(|place| self.window.get(place)).cloned())
     }
 
-    /// Buffers a batch of events, and drops old ones to stay within `bytes_max`. `read` returns the number of the batch that a
-    /// watcher reads next. Returns false if there is no space, because all watchers still need the oldest batch.
+    /// Buffers a batch of events, and drops old batches to stay within `bytes_max`. Returns false if that would drop a batch that
+    /// no watcher has read. `read` maps a watcher's id to the sequence number of its next batch.
     pub(super) fn push(
         &mut self,
         batch: Rc<Batch>,

@@ -34,7 +34,7 @@ pub(super) const NO_WATCH_ID: i64 = -1;
 
 /// Most responses, such as `created` and `canceled`, queued for a client's watch stream before it stops accepting requests.
 const RESPONSES_MAX: usize = 1024;
-/// Responses of this size are sent in fragments to watchers that accept them, as a member does by default.
+/// Size at which a watch response is split into fragments, if the watcher has asked for them. It matches a member's default.
 const FRAGMENT_BYTES: usize = 2 << 20;
 
 pub(super) struct Watcher {
@@ -43,7 +43,7 @@ pub(super) struct Watcher {
     pub(super) feed: usize,
     /// The first revision that the watcher has not been sent. 0: unknown until the cluster confirms the shared watch.
     pub(super) next: i64,
-    /// The sequence number of the batch of events that the watcher reads next.
+    /// The watcher's position in its shared watch's buffer: the sequence number of the next batch of events to read.
     pub(super) batch: u64,
     /// Whether the watcher has requested progress notifications.
     pub(super) progress: bool,
@@ -291,7 +291,7 @@ impl Hub {
         let watcher = &mut self.watchers[key];
         watcher.feed = place;
         if watcher.next == 0 && feed.is_confirmed {
-            // Begin after the newest revision that the proxy has seen, because the client may have seen that revision.
+            // A watcher without a start revision begins after the proxy's newest revision, which its client may have seen.
             watcher.next = feed.next.max(self.header.revision + 1);
         }
         watcher.batch = if watcher.next == 0 { feed.end() } else { feed.find(watcher.next) };
@@ -382,7 +382,7 @@ impl Hub {
     /// Requests the progress of a stream's watchers from the cluster.
     pub fn progress(&mut self, stream: usize) {
         let Stream { upstream, watchers, wants_progress, .. } = &mut self.streams[stream];
-        // Forward every progress request: the cluster ignores one while a watcher lags, and the client repeats it.
+        // Forward a progress request even if an earlier one is unanswered: the cluster ignores them while a watcher lags.
         if !watchers.is_empty() {
             *wants_progress = true;
             let request = RequestUnion::ProgressRequest(WatchProgressRequest {});

@@ -121,7 +121,7 @@ fn poll<'a>(
     let mut taken = 0;
     let mut is_unfinished = false;
     while requests.is_checked(proxy, key, context) && !requests.has_ended {
-        // Stop reading requests at the limit of one poll, or while the client leaves too many responses unread.
+        // Stop reading requests after `POLL_REQUESTS` of them in this poll, or while the client leaves too many responses unread.
         if taken >= POLL_REQUESTS || proxy.hub.borrow().is_full(key) {
             is_unfinished = true;
             break;
@@ -166,15 +166,15 @@ fn poll<'a>(
     Poll::Pending
 }
 
-/// Has the cluster check that a client may read the keys that it wants to watch. The shared watch may have begun when the token
-/// was still valid, the user had more permissions, or authentication was not enabled.
+/// Checks by a `Range` at the cluster that a client may read the keys that it wants to watch. Joining a watch that the proxy
+/// already has would skip the cluster's check, although tokens, permissions or the auth setting may have changed since it began.
 async fn check(proxy: &Proxy, client: &Client, create: &WatchCreateRequest) -> Result<(), Status> {
     let (key, range_end) = watched_keys(create);
     let (serializable, count_only, limit) = (true, true, 1);
     let range =
         RangeRequest { key, range_end, serializable, count_only, limit, ..RangeRequest::default() };
     let metadata = Metadata { token: client.token.clone(), needs_leader: false };
-    // Many clients may begin the same watch at once, so this read goes through the cache.
+    // Send the `Range` that tests the permission through the proxy's cache: many clients may begin the same watch at once.
     proxy.respond(Method::Range, metadata, range.encode_to_vec().into()).await?;
     proxy.users.borrow_mut().accept(&client.identity, &client.token);
     Ok(())
@@ -209,7 +209,8 @@ async fn keep_upstream(proxy: Rc<Proxy>, upstream: usize, identity: Identity) {
                     broken_since = None;
                     let mut hub = proxy.hub.borrow_mut();
                     if is_of_old_token(&response) && hub.is_restarting(upstream) {
-                        // The token is outdated, so end the clients' streams: they reconnect with new tokens.
+                        // The cluster refuses the auth token that the proxy took from a client. End the clients' watch streams,
+                        // so that they reconnect with new tokens.
                         let end = Status::new(Code::Unavailable, response.cancel_reason.clone());
                         hub.end_streams(upstream, false, &end);
                     }
@@ -226,7 +227,8 @@ async fn keep_upstream(proxy: Rc<Proxy>, upstream: usize, identity: Identity) {
     }
 }
 
-/// Begins the watches of a broken stream again. If that takes long, the streams of clients that require a leader end.
+/// Prepares to recreate the watches of a broken stream to the cluster. A permanent error ends the streams of all its clients. An
+/// outage longer than `LEADERLESS_MAX` ends those that require a leader.
 fn restart(hub: &mut Hub, upstream: usize, end: &Status, broken_since: Instant) {
     hub.lost(upstream);
     if !is_transient(end) {
@@ -248,7 +250,7 @@ enum Next {
     Request,
     Response(WatchResponse),
     End(Status),
-    /// No client needs the stream any more.
+    /// No client needs the proxy's watch stream to the cluster any more.
     Unused,
 }
 

@@ -15,7 +15,8 @@ impl Hub {
         self.upstreams[upstream].requests.pop_front()
     }
 
-    /// Ready with `true` once a stream to the cluster has a request to send, or with `false` after removing it as unused.
+    /// Ready with `true` once the proxy's stream `key` to the cluster has a request to send. If no client uses that stream any
+    /// more, removes it and is ready with `false`.
     pub fn poll_needed(&mut self, key: usize, context: &Context<'_>) -> Poll<bool> {
         let upstream = &mut self.upstreams[key];
         upstream.waker.register(context.waker());
@@ -112,7 +113,8 @@ impl Hub {
         if !std::mem::replace(&mut feed.is_confirmed, true) {
             feed.caught_up_after = if feed.next > revision + 1 { feed.next } else { revision };
         }
-        // Watchers without a start revision begin after the newest revision that the proxy has seen, since the member may lag.
+        // Watchers without a start revision begin after the newest revision that the proxy has seen. The revision in this
+        // response may be older, if it comes from a lagging member.
         let next = feed.next.max(self.header.revision + 1);
         for key in feed.watchers.iter().copied().collect::<Vec<_>>() {
             let watcher = &mut self.watchers[key];
@@ -138,7 +140,7 @@ impl Hub {
         for key in keys {
             let watcher = &self.watchers[key];
             if compacted > 0 && watcher.next >= compacted {
-                // A compaction ended the shared watch, but this watcher is past the compacted revisions. Move it to another one.
+                // A compaction ended the shared watch. This watcher needs no compacted revision, so it joins another watch.
                 self.detach(key);
                 self.join(key, topic.clone());
                 continue;
@@ -158,7 +160,7 @@ impl Hub {
         }
     }
 
-    /// Buffers the events of a complete response in their shared watch, and wakes its watchers.
+    /// Adds the events that have arrived from the cluster to the buffer of the shared watch `place`, and wakes its watchers.
     fn publish(&mut self, place: usize) {
         let batch = Rc::new(std::mem::take(&mut self.feeds[place].arriving).finish());
         let Hub { feeds, watchers, streams, .. } = self;
@@ -168,7 +170,7 @@ impl Hub {
         let has_space = feed.push(batch, bytes_max, |key| watchers[key].batch);
         self.bytes = self.bytes + feed.bytes() - before;
         if !has_space {
-            // All watchers lag and the buffer is full, so pause the watch at the cluster until one of them has caught up.
+            // The shared watch's event buffer is full, and all its watchers lag. Stop watching the cluster until one catches up.
             self.stop(place);
             let paused = &mut self.feeds[place];
             paused.state = State::Paused;
@@ -207,8 +209,8 @@ impl Hub {
         self.respond(stream, &WatchResponse { header, watch_id, ..WatchResponse::default() });
     }
 
-    /// Passes the cluster's response to a progress request on to the clients that asked and have read all events. etcd before
-    /// 3.4.25 and 3.5.8 may respond too early, so the proxy's own watches do not advance to `revision`.
+    /// Forwards the cluster's progress response to the clients that requested one and have read all events. The proxy does not
+    /// record `revision` as reached, because etcd before 3.4.25 and 3.5.8 may report it before sending all events up to it.
     fn progressed(&mut self, upstream: usize, revision: i64) {
         let mut notified = Vec::new();
         for (key, stream) in &mut self.streams {
@@ -253,7 +255,7 @@ impl Hub {
         }
     }
 
-    /// Whether all watchers of the shared watch `from` can move to `to`, without waiting for events that they have read.
+    /// Whether shared watch `to` can take over the watchers of `from`: it runs, does not lag `from`, and has their next events.
     fn can_replace(&self, from: usize, to: usize) -> bool {
         let (from, to) = (&self.feeds[from], &self.feeds[to]);
         let is_running = to.is_confirmed && to.state != State::Paused;

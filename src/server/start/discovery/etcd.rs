@@ -11,7 +11,7 @@ use urd_client::{Client, Source, Timing};
 use crate::server::error::RunError;
 use crate::system::stop::Stop;
 
-/// Timeout of the search for an etcd. Short, since each first start of a new cluster may wait for members that do not run yet.
+/// Timeout of asking peers whether they run etcd. Short, since a new cluster's first start may spend it on peers that are not up.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The page `/version` of a peer port.

@@ -129,7 +129,7 @@ impl Registration {
         Ok((found.kvs, found.header.unwrap_or_default().revision))
     }
 
-    /// Fails if the cluster is complete without this member.
+    /// Fails if `size` other members have registered for discovery before this one, so that the new cluster is full.
     fn check_not_full(&self, members: &[KeyValue], size: usize) -> Result<(), TokenError> {
         match members.get(..size) {
             Some(first) if first.iter().all(|member| member.key != self.key.as_bytes()) => {

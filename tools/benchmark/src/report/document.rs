@@ -17,7 +17,7 @@ pub(super) const POINTS_PER_NINE: usize = 40;
 /// Most nines in the highest percentile of a latency curve: 5 means p99.999.
 const NINES_MAX: usize = 5;
 
-/// Maximum number of different error texts on a page. The other errors are counted together.
+/// Maximum number of different error texts in an HTML report. The other errors are counted together.
 const ERRORS_MAX: usize = 20;
 const ERROR_CHARACTERS_MAX: usize = 300;
 

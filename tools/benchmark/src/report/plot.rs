@@ -19,7 +19,7 @@ pub(super) struct Series {
     /// The shade of the run's colour; 0 is the darkest.
     pub(super) shade: usize,
     pub(super) name: String,
-    /// The path to the values in the run's JSON, with dots between the keys. The page's script reads it.
+    /// Where `page.js` finds this line's values in the benchmark run's JSON: a path of keys, separated by dots.
     pub(super) path: String,
     /// The line's points as `(x, value)`, with `x` from 0 to 1 across the plot. A value of `None` leaves a gap.
     pub(super) points: Vec<(f64, Option<f64>)>,

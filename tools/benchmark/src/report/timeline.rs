@@ -6,7 +6,7 @@ use urd_tools::report::Second;
 
 /// Maximum number of intervals in a timeline. A longer run gets longer intervals.
 const INTERVALS_MAX: usize = 3600;
-/// A last interval shorter than this joins the one before it: the rate of so few requests means nothing.
+/// A timeline's last interval is merged into the previous one if it is shorter than this: its request rate would be mere noise.
 const SECONDS_MIN: f64 = 0.25;
 
 /// A histogram of request latencies for each time interval of a benchmark run.

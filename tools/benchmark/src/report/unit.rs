@@ -24,7 +24,7 @@ impl Unit {
         }
     }
 
-    /// Formats `value` with at least three digits, and with the unit if that depends on the magnitude.
+    /// Formats `value` for the report, with at least three digits. Times and sizes get a fitting unit, as in `1.23 ms`.
     pub(super) fn show(self, value: f64) -> String {
         self.scaled(value, digits)
     }

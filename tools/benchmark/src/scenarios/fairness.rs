@@ -59,7 +59,7 @@ pub(crate) struct FairnessArgs {
     /// Number of keys to list
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
-    /// Bytes of the value of each
+    /// Bytes of the value of each listed key
     #[arg(long, default_value_t = 1000)]
     val_size: u32,
     /// Linearizable (l) or serializable (s) lists
@@ -198,7 +198,7 @@ impl Fairness {
         u128::from(request.due_ns) < self.args.half.as_nanos()
     }
 
-    /// Records the server's peak resident memory in each half of the run, until the task is cancelled.
+    /// Records the server's peak resident memory, separately for the time without and with listing clients. Runs until cancelled.
     async fn watch_memory(self: Arc<Self>, site: Rc<Site>, listers: Arc<AtomicBool>) {
         let Some(pid) = self.args.server_pid else { return };
         let process = i32::try_from(pid).ok().and_then(Pid::from_raw);
@@ -211,7 +211,7 @@ impl Fairness {
             };
             let half = usize::from(listers.load(Ordering::SeqCst));
             let name = ["server-bytes-alone", "server-bytes-beside"][half];
-            // The reported counter must equal the server's peak memory. `Site::count` adds to it, so pass only the peak's growth.
+            // `Site::count` adds to a counter in the report. Add only the growth of the peak memory, so that the sum is the peak.
             site.count(name, bytes.saturating_sub(peaks[half]));
             peaks[half] = peaks[half].max(bytes);
             Timer::new(MEMORY_INTERVAL).await;
@@ -269,7 +269,8 @@ impl Scenario for Fairness {
                 let (this, there) = (self.clone(), site.clone());
                 puts.push(runtime::spawn_local(async move { this.put(&there, request).await }));
             }
-            // Stop the lists first, so that a blocked put cannot prolong the run. Its latency still includes the whole wait.
+            // Stop the listing clients before awaiting the puts: a put that they starve would otherwise prolong the run. That
+            // put's latency still includes its whole wait.
             listers.finish(&site).await?;
             for put in puts {
                 put.await;

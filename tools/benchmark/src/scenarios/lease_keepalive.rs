@@ -76,7 +76,7 @@ impl LeaseKeepalive {
         let channel = client.channel.clone();
         let stream = RefCell::new(Rc::new(open(&channel)));
         let keeper = Keeper { leases, sent: Cell::new(0), channel, stream };
-        // Send a first keepalive with a timeout: it would wait forever if the server allows fewer streams than there are clients.
+        // Test the client's stream with one keepalive and a timeout: a stream beyond the server's stream limit would hang.
         within(self.timeout, "a stream for each client", keeper.ask(keeper.leases[0])).await?;
         Ok(keeper)
     }

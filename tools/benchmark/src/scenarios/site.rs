@@ -224,7 +224,7 @@ impl Site {
         error: CallError,
     ) -> Result<(), CallError> {
         let Some(failover) = &self.failover else { return Err(error) };
-        // Count errors of the preparation at time 0: `now_ns` would start the run's clock too early.
+        // Record errors from before the measured load at time 0: calling `now_ns` would start the measurement's clock.
         let now_ns = if self.has_begun() { self.arrivals.now_ns() } else { 0 };
         let hopeless = channel.is_dead() || failover.served.is_hopeless(now_ns);
         if hopeless || !error.means_try_elsewhere() {
@@ -255,9 +255,9 @@ impl Site {
         answer
     }
 
-    /// Claims the next request of the load's schedule, and waits until it is due. `None` once the load has ended.
+    /// Takes the next request that the benchmark has to send, and waits until it is due. `None` once the load has ended.
     pub(crate) async fn next(&self) -> Option<Arrival> {
-        // In an open loop a free client takes the next request and waits until it is due.
+        // At a fixed request rate (open loop), an idle client may take a request that is due only in the future.
         let due_before =
             if self.arrivals.is_open_loop() { u64::MAX } else { self.arrivals.now_ns() };
         if self.stopped.get() {
@@ -351,8 +351,8 @@ impl Site {
     }
 }
 
-/// Waits until the channel has received nothing for [`failover::SILENCE_MAX`], but at most [`failover::REQUEST_MAX`], which
-/// leaves time for a large response. Returns the timeout that expired.
+/// The timeout of a call: returns once `channel` has received nothing for [`failover::SILENCE_MAX`], or after
+/// [`failover::REQUEST_MAX`] even if a large response is still arriving. The result is the limit that was reached.
 async fn until_silent(channel: &Channel) -> Duration {
     let begin = Instant::now();
     let mut received = None;

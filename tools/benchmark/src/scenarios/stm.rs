@@ -75,7 +75,7 @@ impl Isolation {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Locker {
-    /// By the transactions' conditions
+    /// Isolate transactions by their compares, without a lock
     Stm,
     /// Not supported yet
     #[value(hide = true)]
@@ -120,8 +120,7 @@ impl Stm {
         let seed = mixed(self.seed, number);
         let mut chosen = BTreeSet::new();
         let choose = |nth| {
-            // If the transaction already has this random key, use the next unused one, within `wanted` steps. Drawing again could
-            // take long.
+            // Draw a random key. If it is already chosen, take the next free one: drawing until a free key comes could take long.
             let drawn = below(mixed(seed, nth), self.args.keys);
             let near = (0..wanted).map(|step| (drawn + step) % self.args.keys);
             let mut free = near.filter(|&number| chosen.insert(number));
@@ -199,7 +198,7 @@ impl Requests for Stm {
     }
 }
 
-/// Extracts the mod revisions that a transaction's failure branch has read, for the next attempt.
+/// Extracts the keys' current mod revisions from the response to a conflicting STM commit, so that the retry need not read them.
 fn read_by(response: &TxnResponse) -> Result<ReadSet, String> {
     let revisions = response
         .responses

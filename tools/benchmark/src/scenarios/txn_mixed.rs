@@ -20,7 +20,7 @@ pub(crate) struct TxnMixedArgs {
     begin: String,
     #[command(flatten)]
     pub(crate) amount: Amount,
-    /// End of the ranges, exclusive, as --end-key
+    /// End of the ranges, exclusive; an alternative to --end-key
     #[arg(id = "mixed-end", value_name = "END", conflicts_with = "end_key")]
     end: Option<String>,
     /// End of the ranges, exclusive; none if not given

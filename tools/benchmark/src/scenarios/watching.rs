@@ -31,7 +31,7 @@ pub(super) const EVENT: &str = "event";
 pub(super) const CREATE: &str = "watch-create";
 /// Minimum size of a put's value, which begins with the put's due time as a `u64`.
 pub(super) const VALUE_BYTES_MIN: usize = size_of::<u64>();
-/// Pause between checks whether all writes have ended and their events have arrived.
+/// Polling interval while the benchmark waits for its last writes to end, and for their watch events.
 pub(super) const LOOK: Duration = Duration::from_millis(5);
 /// Time to wait for surplus events once all expected events have arrived.
 const SETTLE: Duration = Duration::from_millis(20);
@@ -49,7 +49,7 @@ pub(crate) struct WatchingArgs {
 pub(super) enum Measure {
     /// The delay from a write's response to the arrival of its event.
     FromAcknowledgement,
-    /// An event's delay both from its put's response and from the put's due time, which is stored in the value ([`value_due`]).
+    /// Two delays of each event: since its put's response, and since the time at which the put was scheduled to be sent.
     FromPutToo,
     /// The time from a watcher's creation to its last event.
     CatchingUp,
@@ -94,7 +94,7 @@ impl Writes {
         self.acknowledged[target].fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Sends a put, and counts it for the watchers of its key or prefix. Returns the time of the response.
+    /// Sends a put, and records that the watchers of `target` must get one more event. Returns the time of the response.
     pub(super) async fn put(
         &self,
         site: &Site,

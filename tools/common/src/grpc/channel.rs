@@ -95,7 +95,7 @@ struct Places {
     dials: Vec<Dial>,
     /// Index of the current or last server.
     current: Cell<usize>,
-    /// How long to try to connect again. `None` for a single server, which has the dial timeout.
+    /// How long to try the servers after losing a connection. `None` for a single server: then the dial timeout applies.
     patience: Option<Duration>,
 }
 
@@ -146,8 +146,8 @@ impl Channel {
         Ok(Channel::new(places, connected))
     }
 
-    /// Connects to the first server of `dials` that responds. After a loss the channel tries the servers in order,
-    /// beginning with the next. Fails if no server responds within `patience`.
+    /// Connects to the first server of `dials` that responds, or fails after `patience`. Whenever the connection is lost, the
+    /// channel moves on to the following servers, round-robin.
     pub async fn connect_to_any(
         dials: Vec<Dial>,
         patience: Duration,
@@ -181,7 +181,7 @@ impl Channel {
         (self.shared.bytes_sent.get(), self.shared.bytes_received.get())
     }
 
-    /// Calls method number `path` of the `RequestHead`. `request` begins with the 5-byte prefix of a gRPC message.
+    /// Makes a unary call. `path` indexes the gRPC methods given to `Endpoint::dial`. `request` begins with gRPC's 5-byte prefix.
     pub async fn call(&self, path: usize, request: Vec<u8>, keep: Keep) -> Answer {
         let call = self.shared.begin(path, request, keep, false);
         poll_fn(|cx| {
@@ -194,13 +194,13 @@ impl Channel {
         .await
     }
 
-    /// Calls method number `path` of the `RequestHead`, whose response is a stream.
+    /// Makes a server-streaming call. `path` indexes the gRPC methods given to `Endpoint::dial`.
     pub fn stream(&self, path: usize, request: Vec<u8>) -> Stream {
         let call = self.shared.begin(path, request, Keep::Each, false);
         Stream { shared: self.shared.clone(), call }
     }
 
-    /// Opens a bidirectional stream of method number `path` of the `RequestHead`.
+    /// Opens a bidirectional stream. `path` indexes the gRPC methods given to `Endpoint::dial`.
     pub fn open(&self, path: usize) -> Stream {
         let call = self.shared.begin(path, Vec::new(), Keep::Each, true);
         Stream { shared: self.shared.clone(), call }
@@ -428,7 +428,7 @@ impl Shared {
 }
 
 impl Places {
-    /// Connects again after a loss.
+    /// Replaces a lost connection. `used`: whether that connection had received any response.
     async fn again<T>(&self, used: bool) -> Result<(Transport, Connection<T>), TransportError> {
         match self.patience {
             Some(patience) => self.next(patience).await,
@@ -436,7 +436,7 @@ impl Places {
         }
     }
 
-    /// Connects to the next server that responds.
+    /// Tries the channel's servers round-robin until one accepts a connection, or `patience` has passed.
     async fn next<T>(
         &self,
         patience: Duration,

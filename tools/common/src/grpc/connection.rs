@@ -33,7 +33,7 @@ use urd_proto::http2::hpack::{Decoder, Fields, HeaderError};
 
 /// Limit of a header block in several CONTINUATION frames.
 const HEADER_BLOCK_BYTES_MAX: usize = 64 * 1024;
-/// Limit of unsent output while no call is open. Beyond it, a PING or SETTINGS fails the connection: the server does not read.
+/// Limit of unsent bytes while no call is open. It ends a connection whose server sends PING or SETTINGS but reads no ACKs.
 const ANSWERS_BYTES_MAX: usize = 1024 * 1024;
 
 /// Why a connection cannot continue. All its open calls fail.
@@ -47,7 +47,7 @@ pub enum ConnectionError {
     Goaway { code: ErrorCode, debug: String },
 }
 
-/// A call that ended, with the context from its start.
+/// The outcome of a gRPC call, with the `context` value that the caller passed when it started the call.
 #[derive(Debug)]
 pub struct Finished<T> {
     pub context: T,
@@ -213,13 +213,13 @@ impl<T> Connection<T> {
         self.streams.into_values().map(|incoming| incoming.context)
     }
 
-    /// Starts a call of the first path of the `RequestHead`. `message` begins with gRPC's 5-byte prefix. There must be
-    /// [capacity](Self::capacity).
+    /// Starts a call of the first gRPC method that the connection was created with. `message` begins with gRPC's 5-byte prefix.
+    /// [`capacity`](Self::capacity) must be above 0.
     pub fn start(&mut self, message: &[u8], keep: Keep, context: T) {
         self.start_at(0, message, keep, context);
     }
 
-    /// Starts a call of the gRPC method with index `path` in the `RequestHead`. Returns the stream id.
+    /// Starts a call, and returns its stream id. `path` indexes the gRPC methods that the connection was created with.
     pub fn start_at(&mut self, path: usize, message: &[u8], keep: Keep, context: T) -> u32 {
         let stream = self.begin(path, keep, context);
         let length = message.len() as i64;
@@ -237,8 +237,8 @@ impl<T> Connection<T> {
         stream
     }
 
-    /// Opens a stream of path number `path`, on which [`send`](Self::send) may be called any number of times. There
-    /// must be [capacity](Self::capacity).
+    /// Starts a streaming call, whose messages go through [`send`](Self::send). `path` indexes the gRPC methods that the
+    /// connection was created with. [`capacity`](Self::capacity) must be above 0.
     pub fn open_stream(&mut self, path: usize, context: T) -> u32 {
         let stream = self.begin(path, Keep::Each, context);
         let upload = Upload { stream, bytes: Vec::new(), sent: 0, credit: 0, ends: false };
@@ -273,7 +273,7 @@ impl<T> Connection<T> {
     /// Sends as much of the waiting data as the peer's windows admit.
     fn upload(&mut self) {
         let (peer, window, output) = (&self.peer, &mut self.send_window, &mut self.output);
-        // Drop the data of streams that were reset or have a response already.
+        // Send pending request bytes. Drop those of calls that were reset or already have a response.
         self.uploads.retain_mut(|upload| {
             self.streams.contains_key(&upload.stream) && !upload.put(peer, window, output)
         });
@@ -282,8 +282,8 @@ impl<T> Connection<T> {
         }
     }
 
-    /// Parses received bytes. Returns the length of the whole frames. The caller must pass the rest again with the
-    /// bytes that follow. It is shorter than [`RECEIVE_BYTES_MIN`].
+    /// Parses the complete HTTP/2 frames in `bytes`, and returns their total length. The caller must pass the remaining bytes,
+    /// fewer than [`RECEIVE_BYTES_MIN`], again when more have arrived.
     pub fn receive(&mut self, bytes: &[u8]) -> Result<usize, ConnectionError> {
         let mut parsed = 0;
         while let Some(head) = Head::parse(&bytes[parsed..]) {
@@ -392,8 +392,8 @@ impl<T> Connection<T> {
             let mut fields = Fields::new(HEADER_BLOCK_BYTES_MAX);
             Decoder::new(0).decode(block, &mut fields)?;
             let checked = super::status::check_block(&fields, ends, incoming.begun);
-            // Cache a valid block to skip its decoding next time. Trailers-only responses bypass the cache: trailers that are
-            // valid after headers may be invalid without them.
+            // Cache a valid header block, to skip decoding an equal one. gRPC's Trailers-Only responses bypass the cache: a block
+            // that is valid as trailers may be invalid as a whole response.
             if checked.is_ok() && (!ends || incoming.begun) {
                 known.clear();
                 known.extend_from_slice(block);

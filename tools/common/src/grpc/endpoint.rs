@@ -69,8 +69,8 @@ impl Endpoint {
         Endpoint { login, ..self }
     }
 
-    /// The endpoint at a client URL of the same cluster, with this one's login. `None` if the URL is unusable, or would send
-    /// the token without the TLS that this endpoint has.
+    /// An endpoint for another member's client `url`, with the login of `self`. `None` if `url` is unusable, or if `self` uses
+    /// TLS and `url` does not, which would expose the auth token.
     pub fn of_member(&self, url: &str, tls: &ClientTls) -> Option<Endpoint> {
         let other = Endpoint::new(url, tls).ok()?.with_login(self.login.clone());
         (other.encryption.is_some() || self.encryption.is_none()).then_some(other)

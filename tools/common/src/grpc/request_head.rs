@@ -10,9 +10,8 @@ use urd_proto::http2::hpack::{
 
 /// The values for the HTTP/2 headers of gRPC requests: `:authority`, the `:path` of each method, and the auth token.
 ///
-/// With a peer that allows the default dynamic table, fields enter the table in the first request and take one byte
-/// each from then on, as with other gRPC clients. So the server has the same work as in production. A peer that allows
-/// less gets literals.
+/// As with other gRPC clients, the first request adds the fields to HPACK's dynamic table, and later ones send one byte for each.
+/// So the server has the same work as in production. If its table is below the default size, the fields are always sent in full.
 #[derive(Clone, Debug)]
 pub struct RequestHead {
     authority: String,
@@ -74,7 +73,7 @@ fn path_field(path: &str) -> Field<'_> {
     (4, ":path", path)
 }
 
-/// Appends the headers that only method `path` has: `hasleader` for a watch, as API servers and etcdctl send it.
+/// Appends the headers specific to the gRPC method `path`: `hasleader` for `Watch`, which Kubernetes and etcdctl also send.
 fn put_own_fields(block: &mut Vec<u8>, path: &str) {
     if path == "/etcdserverpb.Watch/Watch" {
         put_literal(block, 0x00, 4, 0, b"hasleader", b"true");

@@ -108,7 +108,7 @@ impl Body {
         if self.received < MESSAGE_HEAD_BYTES as u64 { 0 } else { self.expected() - self.received }
     }
 
-    /// The complete message of a response with the status OK. Messages of a stream were passed on before.
+    /// Takes the message of a call that ended with status OK. Empty for a stream, whose messages were delivered as they arrived.
     pub(super) fn take_response(&mut self) -> Result<Response, CallError> {
         if self.keep == Keep::Each && self.received == 0 {
             return Ok(Response::default());

@@ -30,8 +30,8 @@ pub enum CallError {
     Interim,
 }
 
-/// Maximum number of retries of a call that no server has processed, or whose token was refused. The cluster's users may
-/// change several times before a new token is used.
+/// Most retries of a call that no server has processed, or whose auth token was refused. One is not enough: each change of the
+/// cluster's users can invalidate a new token before it is used.
 pub const RETRIES_MAX: u8 = 10;
 
 impl CallError {

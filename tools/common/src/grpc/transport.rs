@@ -109,7 +109,7 @@ impl Transport {
                 return Poll::Ready(Err(TransportError::Closed));
             }
             self.bytes_received += received as u64;
-            // The read left the beginning of the buffer free for the incomplete frame of the previous read.
+            // Put the previous read's incomplete frame in front of the new bytes, which were read to the offset `begin`.
             buffer[..begin].copy_from_slice(&self.partial);
             self.partial.clear();
             let filled = begin + received;

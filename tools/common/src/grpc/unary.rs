@@ -56,7 +56,7 @@ pub async fn call<Q: Message, R: Message + Default>(
     }
 }
 
-/// Calls the first gRPC method that `dial` lists, on a new connection and with a timeout.
+/// Makes one unary call on a new connection. `dial` gives the server, and the gRPC method as the first in its list.
 async fn call_at<Q: Message, R: Message + Default>(
     dial: &Dial,
     request: &Q,
@@ -120,7 +120,8 @@ impl Login {
         Ok(Login { credentials, state: Mutex::new(state) })
     }
 
-    /// Returns a token newer than number `old`, from `dial`'s server. A token given by the user is never replaced.
+    /// Replaces the auth token with sequence number `old` by logging in again, unless another task has already done so. Without a
+    /// password, returns the same token.
     pub async fn renew(&self, dial: &Dial, old: u64) -> Result<Token, UnaryError> {
         let Credentials::Password { user, password } = &self.credentials else {
             return Ok(self.token());

@@ -12,27 +12,27 @@ use urd_proto::http2::frame::{Head, WINDOW_DEFAULT, WINDOW_MAX, kind, setting};
 
 /// The largest size to which the client's HTTP/2 receive windows grow, in bytes.
 const WINDOW_GROWN_MAX: u32 = 16 << 20;
-/// The receive window grows if the bytes received during one ping fill at least this share of it.
+/// The receive window grows only if the bytes received between a PING and its acknowledgement fill this fraction of the window.
 const FULL: f64 = 0.66;
-/// Below this number of pings, the round-trip time is a plain mean. From then on it is a moving average.
+/// The round-trip time is estimated as a plain mean while there are fewer samples than this, and then as a moving average.
 const AVERAGED: u64 = 10;
-/// Weight of a new sample in the average round-trip time, from sample number `AVERAGED` on.
+/// Weight of the newest sample in the moving average of the round-trip time.
 const NEWER: f64 = 0.9;
-/// The bandwidth estimate assumes that the bytes received during one ping took this many round trips.
+/// Bandwidth is estimated as the bytes received between a PING and its acknowledgement, divided by this many round-trip times.
 const SAMPLED_TRIPS: f64 = 1.5;
-/// Payload of the client's pings, which identifies the responses.
+/// Payload of the PING frames that measure the round-trip time. It identifies their acknowledgements.
 const PING: [u8; 8] = *b"urd bdp?";
 
 /// A connection's HTTP/2 receive window, and the bandwidth-delay estimate that sizes it and the windows of its streams.
 #[derive(Default)]
 pub(super) struct Windows {
-    /// Bytes that the server may send before the client opens the window again, on the connection and on each stream.
+    /// Size in bytes of the HTTP/2 receive window of the connection, and also of each of its streams.
     size: u32,
     /// Bytes received since the last WINDOW_UPDATE.
     used: u32,
     /// When the unanswered ping that measures the round-trip time was sent. `None` if no ping is in flight.
     pinged: Option<Instant>,
-    /// Bytes received since the current ping was sent.
+    /// Bytes received since the client sent its last PING: a sample of the link's bandwidth-delay product.
     sample: u32,
     samples: u64,
     /// Average round-trip time, in seconds.
@@ -60,7 +60,7 @@ impl Windows {
             Head { length: PING.len(), kind: kind::PING, flags: 0, stream: 0 }.put(output);
             output.extend_from_slice(&PING);
         }
-        // The count of bytes since the last ping could overflow: pings stop once the windows have their largest size.
+        // Saturate: only a new PING resets this byte count, and none is sent once the receive windows have their largest size.
         self.sample = self.sample.saturating_add(bytes);
     }
 
@@ -90,7 +90,7 @@ impl Windows {
     }
 }
 
-/// The receive window of one stream. Its size is that of [`Windows`].
+/// The HTTP/2 receive window of one stream. It has the same size as the connection's window.
 #[derive(Default)]
 pub(super) struct StreamWindow {
     /// Bytes received since the last WINDOW_UPDATE.
@@ -112,7 +112,7 @@ impl StreamWindow {
         }
         let space = windows.size.saturating_sub(self.used) + self.extra;
         if missing > space.into() {
-            // Grant credit for the whole rest of the gRPC message, not only for the part beyond the window, as grpc-go does.
+            // The rest of the gRPC message does not fit the stream's window. Like grpc-go, grant credit for all of that rest.
             let space_max = (WINDOW_MAX as u32).saturating_sub(windows.size + self.extra);
             let more = u32::try_from(missing).unwrap_or(u32::MAX).min(space_max);
             self.extra += more;

@@ -87,7 +87,8 @@ impl Global {
         }
     }
 
-    /// The first that is set of `--endpoints`, `--endpoint` and `--peers`, each before its variable. Otherwise the default.
+    /// The endpoints from `--endpoints`, else `--endpoint`, else `--peers`, else the default. A flag that is not set first falls
+    /// back to its `ETCDCTL_*` variable.
     fn given_endpoints(&self) -> Vec<String> {
         let variable = |name: &str| std::env::var(name).unwrap_or_default();
         let given = [

@@ -41,7 +41,7 @@ pub(crate) struct PermissionArgs {
     /// Allow writing
     #[arg(long)]
     write: bool,
-    /// Allow both
+    /// Allow reading and writing
     #[arg(long, alias = "rw")]
     readwrite: bool,
 }

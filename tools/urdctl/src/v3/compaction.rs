@@ -16,7 +16,7 @@ use crate::output::print;
 pub(crate) struct CompactionArgs {
     #[arg(value_name = "REVISION")]
     words: Vec<String>,
-    /// Wait until it is removed from disk
+    /// Wait until the compacted history is removed from disk
     #[arg(long)]
     physical: bool,
 }

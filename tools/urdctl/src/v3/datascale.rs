@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::output::print;
 
 const METRIC: &str = "process_resident_memory_bytes ";
-/// Size of each key-value pair that the check puts: half key, half value.
+/// Size of each key-value pair that `check datascale` puts: half key, half value.
 const PAIR_BYTES: usize = 1024;
 
 #[derive(Debug, Args)]

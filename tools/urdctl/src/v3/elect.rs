@@ -63,7 +63,7 @@ pub(crate) async fn run(global: &Global, args: ElectArgs) -> Result<(), Failure>
     }
 }
 
-/// Prints the leader and each of its proposals.
+/// Prints the key and value of the leader of the election `name`, and again whenever the leader or its value changes.
 async fn observe(client: &Rc<Client>, printer: Printer, name: &[u8]) -> Result<(), Failure> {
     let queue = keys_of(name);
     loop {

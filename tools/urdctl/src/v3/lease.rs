@@ -27,14 +27,14 @@ pub(crate) enum LeaseCommand {
     /// Revoke a lease, and delete its keys
     #[command(override_usage = "urdctl lease revoke <leaseID>")]
     Revoke {
-        /// In hexadecimal
+        /// ID of the lease, in hexadecimal
         #[arg(value_name = "LEASE")]
         words: Vec<String>,
     },
     /// Print the remaining time of a lease
     #[command(override_usage = "urdctl lease timetolive <leaseID> [options]")]
     Timetolive {
-        /// In hexadecimal
+        /// ID of the lease, in hexadecimal
         #[arg(value_name = "LEASE")]
         words: Vec<String>,
         /// Print its keys too
@@ -46,7 +46,7 @@ pub(crate) enum LeaseCommand {
     /// Keep a lease alive until interrupted or expired
     #[command(override_usage = "urdctl lease keep-alive [options] <leaseID>")]
     KeepAlive {
-        /// In hexadecimal
+        /// ID of the lease, in hexadecimal
         #[arg(value_name = "LEASE")]
         words: Vec<String>,
         /// Renew the lease once

@@ -35,7 +35,7 @@ pub(crate) struct Load {
     pub count: u64,
 }
 
-/// The latencies and errors of a check's puts.
+/// The latencies and errors of the puts of `check perf` or `check datascale`.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
     seconds: Vec<f64>,
@@ -50,7 +50,7 @@ impl Load {
         let begin = Instant::now();
         let outcome = Rc::new(RefCell::new(Outcome::default()));
         let begun = Arc::new(AtomicU64::new(0));
-        // A `JoinSet` aborts its tasks when it is dropped, so an interrupted check stops all clients.
+        // A `JoinSet` aborts its tasks when it is dropped, so an interrupted `check` command stops all its clients.
         let mut tasks = JoinSet::new();
         for _ in 0..self.clients {
             let (load, client) = (self.clone(), Client::new(global)?);
@@ -113,8 +113,8 @@ impl Load {
         self.rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate)
     }
 
-    /// When the next put is due: at `next`, unless the load lags. Like etcdctl, a load makes up for at most one late put for
-    /// each client, so that a server that stalls has a lower throughput.
+    /// When the next put is due: at `next`, or later if the puts lag their target rate. As in etcdctl, the backlog is limited to
+    /// one put for each client, so that a burst after a server's stall cannot hide the stall in the measured throughput.
     fn due(&self, next: Duration, now: Duration) -> Duration {
         let late_max = self.interval().saturating_mul(self.clients.try_into().unwrap_or(u32::MAX));
         next.max(now.saturating_sub(late_max))
@@ -156,10 +156,10 @@ impl Outcome {
     }
 }
 
-/// Timeout of the deletion, compaction and defragmentation after a check.
+/// Timeout of the deletion, compaction and defragmentation that clean up after a `check` command.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The next step after a check.
+/// The cleanup after `check perf` and `check datascale`.
 #[derive(Debug, Args)]
 pub(crate) struct After {
     /// Compact up to the last revision after the check
@@ -186,7 +186,7 @@ pub(crate) fn size_of<T>(
     }
 }
 
-/// Fails if there are keys with the prefix: a check deletes them all in the end.
+/// Fails if there are keys with `prefix`, because a `check` command deletes all such keys when it ends.
 pub(crate) async fn expect_empty(client: &Client, prefix: &str) -> Result<(), Failure> {
     let request = pb::RangeRequest {
         key: prefix.to_owned().into(),
@@ -203,7 +203,7 @@ pub(crate) async fn expect_empty(client: &Client, prefix: &str) -> Result<(), Fa
     )))
 }
 
-/// Deletes the check's keys, then compacts and defragments if the flags ask for that.
+/// Deletes the keys that a `check` command has put, then carries out `--auto-compact` and `--auto-defrag` if they are set.
 pub(crate) async fn clean_up(client: &Client, prefix: &str, after: &After) -> Result<(), Failure> {
     let request = pb::DeleteRangeRequest {
         key: prefix.to_owned().into(),

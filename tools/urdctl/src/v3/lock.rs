@@ -51,7 +51,7 @@ pub(crate) async fn run(global: &Global, args: LockArgs) -> Result<(), Failure> 
     .await
 }
 
-/// Runs `program` with the lock's key and revision in its environment. `own` is the response with that key.
+/// Runs `program` with `ETCD_LOCK_KEY` and `ETCD_LOCK_REV` set from `own`, the result of reading this client's lock key.
 async fn run_program(program: &[OsString], own: &RangeResponse) -> Result<(), Failure> {
     let key = own.kvs.first().map(|kv| kv.key.to_vec()).unwrap_or_default();
     let variables = vec![

@@ -22,7 +22,7 @@ pub(crate) enum MemberCommand {
         /// The new member's peer URLs, separated by commas
         #[arg(long, default_value = "", hide_default_value = true, value_name = "URLS")]
         peer_urls: String,
-        /// Add it as a learner without a vote
+        /// Add the member as a learner without a vote
         #[arg(long)]
         learner: bool,
         /// Make the learner a voter once it has caught up
@@ -32,14 +32,14 @@ pub(crate) enum MemberCommand {
     /// Remove a member
     #[command(override_usage = "urdctl member remove <memberID>")]
     Remove {
-        /// In hexadecimal
+        /// The member's id, in hexadecimal
         #[arg(value_name = "MEMBER")]
         words: Vec<String>,
     },
     /// Change a member's peer URLs
     #[command(override_usage = "urdctl member update <memberID> [options]")]
     Update {
-        /// In hexadecimal
+        /// The member's id, in hexadecimal
         #[arg(value_name = "MEMBER")]
         words: Vec<String>,
         /// New peer URLs, separated by commas
@@ -59,7 +59,7 @@ pub(crate) enum MemberCommand {
     /// Promote a learner to a voting member
     #[command(override_usage = "urdctl member promote <memberID>")]
     Promote {
-        /// In hexadecimal
+        /// The learner's id, in hexadecimal
         #[arg(value_name = "MEMBER")]
         words: Vec<String>,
     },

@@ -13,7 +13,7 @@ use crate::go;
 #[derive(Debug, Args)]
 #[command(override_usage = "urdctl move-leader <transferee-member-id>")]
 pub(crate) struct MoveLeaderArgs {
-    /// In hexadecimal
+    /// The new leader's member ID, in hexadecimal
     #[arg(value_name = "MEMBER")]
     words: Vec<String>,
 }

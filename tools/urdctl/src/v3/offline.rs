@@ -30,7 +30,7 @@ pub(crate) fn pass_on(program: &Command, line: &[OsString]) -> Result<(), Failur
     let tool = beside.into_iter().find(|path| path.is_file()).unwrap_or(PathBuf::from("urdutl"));
     let name = if is_called("etcdctl") { "etcdutl" } else { "urdutl" };
     let mut command = process::Command::new(&tool);
-    // A `--write-out` on the command line overrides the variable, since it comes later in the arguments.
+    // Pass `ETCDCTL_WRITE_OUT` to `urdutl` as its first flag, so that a `--write-out` of the user overrides it.
     let format = std::env::var("ETCDCTL_WRITE_OUT").ok().filter(|format| !format.is_empty());
     command.arg0(name).args(format.map(|format| format!("--write-out={format}")));
     let error = command.args(arguments).exec();

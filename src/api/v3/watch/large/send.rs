@@ -55,7 +55,7 @@ pub(in crate::api::v3::watch) async fn send<N: Tasks>(
             let memory = Arc::clone(state.turns.memory());
             (part, large) = node.aside(move || (large.part(bytes, &memory), large)).await;
             if part.is_empty() {
-                // The scan found no matching events but used CPU time, so this watcher must queue with other large reads again.
+                // End this watcher's turn among the large reads: its scan used CPU time, though it found no events to send.
                 credit = Credit::default();
             } else {
                 stream.send_part(part);
@@ -66,8 +66,8 @@ pub(in crate::api::v3::watch) async fn send<N: Tasks>(
     Ok(())
 }
 
-/// Waits until the client can take more of a watch response, and returns how many bytes to send next. Times out, since a stalled
-/// response pins obsolete files.
+/// Waits until the client can take more of a watch response, and returns how many bytes. Fails if the client stalls for too long,
+/// because the response's view keeps obsolete store files on disk.
 async fn capacity<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Result<usize, End> {
     if node.is_draining() {
         return Err(Some(Unavailable::Stopped.into()));

@@ -133,7 +133,7 @@ impl Part {
                     self.plan.newest.fetch_max(made, Ordering::SeqCst);
                     return Ok(at);
                 }
-                // Only this client deletes the object, so a missing key means success: an earlier response was lost.
+                // No other client deletes this object. So if it is gone, an earlier attempt succeeded and its response was lost.
                 (Err(0), at) if change == Change::Delete => return Ok(at),
                 (Err(found), _) => {
                     self.site.count("conflicts", 1);
@@ -184,7 +184,7 @@ impl Part {
         if let Ok(at) = created {
             self.written(&object, at);
         }
-        // Treat the object as existing even if its creation failed: the outcome is unknown, and the next operation finds out.
+        // Treat the object as existing even after an error: its creation may have been applied nevertheless.
         self.objects.borrow_mut().give_present(object);
         created
     }
@@ -269,7 +269,7 @@ impl Part {
         }
         let (channel, listing) = (self.site.channel(0), self.plan.listing());
         let (listed, read) = self.plan.list_all(&self.site, &channel, listing).await?;
-        // Choose the revision that the watch caches must reach. Without progress notifications, they stop at the last write.
+        // The revision that the watch caches must reach: the final list's, or without progress notifications the last write's.
         let newest = match self.plan.args.progress_interval.is_zero() {
             true => self.plan.newest.load(Ordering::SeqCst),
             false => read.revision,
@@ -311,7 +311,7 @@ impl Scenario for Kubernetes {
     fn run(self: Arc<Self>, site: Rc<Site>) -> Running {
         Box::pin(async move {
             self.writes.writer_comes();
-            // Divide the objects among the threads that have clients. With fewer clients than threads, only the first threads do.
+            // Divide the Kubernetes objects among the threads that have a client. There may be fewer clients than threads.
             let sharing = site.threads.min(self.clients) as u64;
             let part = Rc::new(Part {
                 plan: self.clone(),

@@ -9,7 +9,7 @@ pub(super) struct Object {
     pub(super) revision: i64,
 }
 
-/// The simulated Kubernetes objects that one benchmark thread owns. Their numbers are `step` apart.
+/// The simulated Kubernetes objects that one benchmark thread owns: every `step`th object number, so that threads share none.
 pub(super) struct Objects {
     present: Vec<Object>,
     /// The numbers of deleted Kubernetes objects, which later creations reuse.
@@ -39,7 +39,7 @@ impl Objects {
         Object { number, revision: 0 }
     }
 
-    /// Takes the next object to create before the load. `None` once the object numbers have reached `end`.
+    /// Takes the next Kubernetes object to create as the benchmark's initial data. `None` once the object numbers reach `end`.
     pub(super) fn take_absent_below(&mut self, end: u64) -> Option<Object> {
         (self.next < end).then(|| self.take_absent())
     }
@@ -50,7 +50,7 @@ impl Objects {
         self.present.swap_remove(nth as usize)
     }
 
-    /// The number of a random existing Kubernetes object, which stays available to other operations. Panics if there is none.
+    /// Picks a random existing Kubernetes object without reserving it, and returns its number. Panics if there is none.
     pub(super) fn present(&self, random: u64) -> u64 {
         self.present[(random % self.present.len() as u64) as usize].number
     }

@@ -16,7 +16,7 @@ pub(super) struct Values {
     seed: u64,
     /// A fixed size for the values of all Kubernetes objects. `None` gives each object a pseudo-random size.
     bytes: Option<u32>,
-    /// Generated Kubernetes manifests from which values are cut, sorted by size. Their sizes are distributed like the values'.
+    /// Generated Kubernetes manifests in the range of value sizes, smallest first. Each value is one of them, cut to size.
     manifests: Vec<Vec<u8>>,
 }
 

@@ -107,8 +107,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes `changes` in one transaction. After a failed compare or one of `REFUSALS`, bisects them and skips the keys at
-    /// fault. Returns any other error.
+    /// Writes `changes` in one transaction. If another client has changed a key, or the error is in `REFUSALS`, retries each half
+    /// recursively, and skips single keys that still fail. Returns any other error.
     async fn write_together(&mut self, changes: &[Change]) -> Result<(), Failure> {
         let mut parts = vec![changes];
         while let Some(part) = parts.pop() {

@@ -15,7 +15,7 @@ use crate::v3::client::Client;
 use crate::v3::kv::Span;
 use crate::v3::methods::{LEASE_TIME_TO_LIVE, RANGE};
 
-/// Keys per page. This many values of the default maximum size fit into a response.
+/// Keys per range request. The response stays within its size limit even if all values have the default maximum size.
 const PAGE_KEYS: i64 = 1000;
 
 #[derive(Default)]
@@ -29,7 +29,7 @@ pub(super) struct Plan {
 pub(super) struct Change {
     /// The put or deletion that returns one key to its state at the target revision.
     pub(super) request: Request,
-    /// The key's mod revision when the revert was planned, 0 if it was absent. The key is reverted only if that still holds.
+    /// The key's mod revision when the revert was planned, 0 if it was absent. A key that has changed since is not reverted.
     pub(super) seen: i64,
 }
 
