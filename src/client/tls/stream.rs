@@ -5,11 +5,12 @@
 //!
 //! All connections of a thread share its buffers, so that an idle connection has none.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::io::{self, IoSlice, Read, Write};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::thread::LocalKey;
 
 use futures_lite::future::poll_fn;
 use futures_lite::io::{AsyncRead, AsyncWrite};
@@ -34,9 +35,20 @@ const UNSENT_BYTES_MAX: usize = 256 * 1024;
 const NOT_TLS: &str = "first record does not look like a TLS handshake";
 
 thread_local! {
-    static RECEIVED: RefCell<Vec<u8>> = RefCell::new(vec![0; RECEIVE_BYTES]);
+    static RECEIVED: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
     /// A buffer that joins several TLS records for one write to the socket.
-    static GATHERED: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+    static GATHERED: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
+/// Lends one of this thread's buffers to `work`. A nested call, as for TLS through a proxy's TLS, gets an empty buffer.
+fn with_buffer<T>(
+    key: &'static LocalKey<Cell<Vec<u8>>>,
+    work: impl FnOnce(&mut Vec<u8>) -> T,
+) -> T {
+    let mut buffer = key.take();
+    let result = work(&mut buffer);
+    key.set(buffer);
+    result
 }
 
 /// A connection with or without TLS.
@@ -161,7 +173,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
 
     /// Reads from the socket once and decrypts the bytes. Returns the number of bytes read, 0 at the end of the stream.
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        let received = RECEIVED.with_borrow_mut(|buffer| {
+        let received = with_buffer(&RECEIVED, |buffer| {
+            buffer.resize(RECEIVE_BYTES, 0);
             let received = ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
             let records = buffer.get(..received).unwrap_or_default();
             let is_other = records.first().is_some_and(|first| *first != HANDSHAKE_RECORD);
@@ -287,7 +300,7 @@ impl<S: AsyncWrite + Unpin> Write for Socket<'_, '_, S> {
         if let [record] = records {
             return self.write(record);
         }
-        GATHERED.with_borrow_mut(|gathered| {
+        with_buffer(&GATHERED, |gathered| {
             gathered.clear();
             for record in records {
                 gathered.extend_from_slice(record);

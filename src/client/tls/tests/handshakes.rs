@@ -392,3 +392,23 @@ fn hiding_a_name_changes_nothing_else_in_damaged_records() {
     }
     assert!(hidden > 0);
 }
+
+/// A bucket behind an `https://` proxy has such a connection.
+#[test]
+fn tls_works_within_tls() {
+    let identity = Files::new().identity("member");
+    let (one, other) = connect(identity.server(), identity.client());
+    let sent: Vec<u8> = (0..1_000_000).map(|number| (number % 251) as u8).collect();
+    let mut received = vec![0; sent.len()];
+    let client = async {
+        let name = ServerName::try_from("localhost").unwrap();
+        let mut stream = Stream::connect(one?, identity.client(), name).await?;
+        stream.write_all(&sent).await?;
+        stream.flush().await.map(|()| stream)
+    };
+    let server =
+        async { Stream::accept(other?, identity.server()).await?.read_exact(&mut received).await };
+    let (client, server) = block_on(zip(client, server));
+    client.and(server).unwrap();
+    assert!(received == sent);
+}
