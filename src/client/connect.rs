@@ -13,7 +13,6 @@ use std::time::Duration;
 use futures_lite::future::Boxed;
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use hyper::rt::{Read, ReadBufCursor, Write};
-use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::client::Resumption;
@@ -27,7 +26,6 @@ use tower_service::Service;
 use urd_base::source::Timing;
 use urd_base::url::Url;
 
-use crate::call::causes;
 use crate::tls::{self, Stream};
 
 /// Timeout of the connection and TLS handshake with which `verified` checks one endpoint's certificate.
@@ -99,37 +97,21 @@ impl ServerAddress {
 pub struct Connector {
     server: ServerAddress,
     encryption: Option<Encryption>,
-    proxy: Option<Box<Proxy>>,
-}
-
-/// An HTTP proxy, which opens tunnels on `CONNECT`.
-#[derive(Debug, Clone)]
-pub(super) struct Proxy {
-    /// The proxy's host and port, for error messages.
-    pub(super) name: String,
-    pub(super) tunnel: Tunnel<Connector>,
-}
-
-impl Proxy {
-    async fn open(&self, authority: &str, time: Duration) -> io::Result<Socket> {
-        let opening = self.tunnel.clone().call(authority.parse().map_err(io::Error::other)?);
-        let reason = match timeout(time, opening).await {
-            Ok(Ok(connection)) => return Ok(Socket(Box::pin(TokioIo::new(connection)))),
-            Ok(Err(error)) => causes(&error).last().unwrap_or(&error).to_string(),
-            Err(_) => "connection timed out".to_owned(),
-        };
-        Err(io::Error::other(format!("proxy {}: {reason}", self.name)))
-    }
 }
 
 impl Connector {
     /// Connects with TLS if `encryption` is given.
     pub fn new(server: ServerAddress, encryption: Option<Encryption>) -> Connector {
-        Connector { server, encryption, proxy: None }
+        Connector { server, encryption }
     }
 
-    pub(super) fn through(self, proxy: Proxy) -> Connector {
-        Connector { proxy: Some(Box::new(proxy)), ..self }
+    /// The server's `host:port`, with the default port of HTTP or HTTPS if the address has none.
+    pub(super) fn host_and_port(&self) -> String {
+        let authority = self.authority();
+        match authority.rsplit_once(':') {
+            Some((_, port)) if port.parse::<u16>().is_ok() => authority.to_owned(),
+            _ => format!("{authority}:{}", if self.encryption.is_some() { 443 } else { 80 }),
+        }
     }
 
     /// The endpoint for tonic, with the timeouts of `timing`.
@@ -166,20 +148,11 @@ impl Connector {
 
     /// Tries the addresses of the host in turn, each for `time`.
     pub(super) async fn open_socket(&self, time: Duration) -> io::Result<Socket> {
-        let mut authority = match &self.server {
-            ServerAddress::Unix(path) => {
-                return Ok(Socket(Box::pin(UnixStream::connect(path).await?)));
-            }
-            ServerAddress::Tcp(authority) => authority.clone(),
-        };
-        if authority.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
-            authority += if self.encryption.is_some() { ":443" } else { ":80" };
-        }
-        if let Some(proxy) = &self.proxy {
-            return proxy.open(&authority, time).await;
+        if let ServerAddress::Unix(path) = &self.server {
+            return Ok(Socket(Box::pin(UnixStream::connect(path).await?)));
         }
         let mut failed = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-        for address in lookup_host(authority).await? {
+        for address in lookup_host(self.host_and_port()).await? {
             failed = match timeout(time, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => {
                     return stream.set_nodelay(true).map(|()| Socket(Box::pin(stream)));
@@ -222,6 +195,13 @@ impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send> TokioSocket for S {
 
 /// A socket with the traits of `futures`.
 pub(super) struct Socket(Pin<Box<dyn TokioSocket>>);
+
+impl Socket {
+    /// A socket whose bytes go through `stream`, the connection to a proxy.
+    pub(super) fn tunnel(stream: Stream<Socket>) -> Socket {
+        Socket(Box::pin(TokioIo::new(Connection(stream))))
+    }
+}
 
 impl AsyncRead for Socket {
     fn poll_read(

@@ -10,9 +10,8 @@ use tonic::Status;
 
 use super::connect::Connector;
 use super::failover::{Timeout, within};
-use super::http1::{HttpRequest, Session};
+use super::http1::{Cause, HttpRequest, Session};
 use super::link::{Endpoints, Target};
-use super::route::Cause;
 use super::{CALL_TIMEOUT, Client};
 
 impl Client {

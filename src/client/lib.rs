@@ -20,7 +20,6 @@
 //! | [`call`] | one call on one connection: its metadata, and what its status means |
 //! | [`connect`] | opens connections: TCP or a unix socket, with or without TLS |
 //! | [`http1`] | sends HTTP/1.1 requests, also those of the tools and of the archive |
-//! | [`route`] | decides whether a connection goes through an HTTP proxy |
 //! | `get`, `passing`, `raw` | fetch HTTP pages, and pass on the calls of other clients as bytes |
 //! | [`tls`] | certificates, keys and the encrypted stream, for both ends of a connection |
 //! | [`dns`] | finds the servers of a service by their SRV records |
@@ -47,7 +46,6 @@ pub mod lookup;
 mod members;
 mod passing;
 mod raw;
-pub mod route;
 pub mod tls;
 
 use std::future::Future;

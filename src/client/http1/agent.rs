@@ -12,8 +12,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::response::Answer;
+use super::route::Route;
 use super::session::{HttpRequest, Session};
-use crate::connect::{Connector, Socket};
+use crate::connect::Socket;
 use crate::tls::Stream;
 
 /// Time after which an unused connection is closed, before a server or a NAT gateway drops it.
@@ -60,10 +61,10 @@ pub struct Agent(mpsc::UnboundedSender<Job>);
 
 impl Agent {
     /// Starts the agent's thread. The first request connects.
-    pub fn start(connector: Connector, timeouts: Timeouts, limits: Limits) -> io::Result<Agent> {
+    pub fn start(route: Route, timeouts: Timeouts, limits: Limits) -> io::Result<Agent> {
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let (jobs, arrived) = mpsc::unbounded_channel();
-        let worker = Worker { connector, timeouts, limits, idle: None };
+        let worker = Worker { route, timeouts, limits, idle: None };
         urd_base::thread::spawn("urd-http", move || runtime.block_on(worker.run(arrived)))?;
         Ok(Agent(jobs))
     }
@@ -77,7 +78,7 @@ impl Agent {
 }
 
 struct Worker {
-    connector: Connector,
+    route: Route,
     timeouts: Timeouts,
     limits: Limits,
     /// The keep-alive connection. Kept only after a success: a server may leave the body of a refused request unread.
@@ -101,7 +102,7 @@ impl Worker {
     }
 
     async fn send(&mut self, request: HttpRequest) -> Result<Answer, Error> {
-        let request = request.encode(self.connector.authority()).map_err(Error::NotSent)?;
+        let request = request.encode(self.route.server.authority()).map_err(Error::NotSent)?;
         let mut session = match self.idle.take() {
             Some(session) => session,
             None => self.connect().await.map_err(Error::NotSent)?,
@@ -114,8 +115,8 @@ impl Worker {
     }
 
     async fn connect(&self) -> io::Result<Session<Stream<Socket>>> {
-        let socket = self.connector.open_socket(self.timeouts.connect).await?;
-        unless_stalled(self.timeouts.response, self.connector.handshake(socket))
+        let socket = self.route.open(self.timeouts.connect).await?;
+        unless_stalled(self.timeouts.response, self.route.server.handshake(socket))
             .await
             .map(Session::new)
     }
@@ -146,8 +147,7 @@ mod tests {
     use std::thread;
 
     use super::*;
-    use crate::connect::ServerAddress;
-    use crate::route::route;
+    use crate::connect::{Connector, ServerAddress};
 
     const LONG: Duration = Duration::from_secs(60);
     const TIMEOUTS: Timeouts = Timeouts { connect: LONG, response: LONG };
@@ -156,7 +156,8 @@ mod tests {
     fn start(limits: Limits) -> (TcpListener, Agent) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let server = ServerAddress::Tcp(listener.local_addr().unwrap().to_string());
-        (listener, Agent::start(Connector::new(server, None), TIMEOUTS, limits).unwrap())
+        let route = Route::direct(Connector::new(server, None));
+        (listener, Agent::start(route, TIMEOUTS, limits).unwrap())
     }
 
     /// Begins a GET. The function that is returned waits for the body, or for the error's text.
@@ -210,12 +211,12 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let proxy = format!("http://a:b@{address}");
-        let connector = route("http://s3.invalid", &proxy, "", || unreachable!()).unwrap();
-        let agent = Agent::start(connector, TIMEOUTS, Limits::NONE).unwrap();
+        let route = Route::to("http://s3.invalid", &proxy, "", || unreachable!()).unwrap();
+        let agent = Agent::start(route, TIMEOUTS, Limits::NONE).unwrap();
 
         let body = get(&agent);
         respond(&listener.accept().unwrap().0, "HTTP/1.1 407 Who\r\n\r\n");
-        assert_eq!(body(), format!("proxy {address}: tunnel error: proxy authorization required"));
+        assert_eq!(body(), format!("proxy {address}: it responds 407 to CONNECT"));
 
         let (body, (stream, _)) = (get(&agent), listener.accept().unwrap());
         let head = respond(&stream, "HTTP/1.1 200 OK\r\n\r\n");

@@ -26,7 +26,7 @@ impl Answer {
     ) -> io::Result<Answer> {
         let mut reader = Reader { stream, body: Vec::new(), bytes_max };
         loop {
-            let (head, (status, framing)) = reader.parse(parse_head, invalid).await?;
+            let (head, (status, framing)) = reader.parse(parse_head, unanswered).await?;
             match framing {
                 _ if (100..200).contains(&status) => continue,
                 _ if status == 204 || status == 304 => {}
@@ -67,6 +67,12 @@ enum Framing {
 
 /// A parser's result: the length and the value of a complete item. `None` if the bytes are invalid.
 type Parsed<T> = Option<Status<(usize, T)>>;
+
+/// Reads only the head of a response, and returns its status.
+pub(super) async fn read_status(stream: &mut (impl AsyncBufRead + Unpin)) -> io::Result<u16> {
+    let mut reader = Reader { stream, body: Vec::new(), bytes_max: 0 };
+    reader.parse(parse_head, unanswered).await.map(|(_, (status, _))| status)
+}
 
 fn parse_head(bytes: &[u8]) -> Parsed<(u16, Framing)> {
     let mut headers = [EMPTY_HEADER; HEADERS_MAX];
@@ -153,6 +159,10 @@ impl<S: AsyncBufRead + Unpin> Reader<'_, S> {
 
 fn invalid() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "not an HTTP/1.1 response")
+}
+
+fn unanswered() -> io::Error {
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the server has closed the connection")
 }
 
 fn cut_short() -> io::Error {

@@ -5,7 +5,7 @@ use std::io;
 use bytes::Bytes;
 use futures_lite::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 
-use super::response::Answer;
+use super::response::{Answer, read_status};
 
 const RECEIVE_BYTES: usize = 16 << 10;
 
@@ -31,7 +31,10 @@ impl HttpRequest {
         let headers = [("Host", host)]
             .into_iter()
             .chain(self.headers.iter().map(|(name, value)| (*name, value.as_str())))
-            .chain((self.method != "GET").then_some(("Content-Length", length.as_str())));
+            .chain(
+                (!["GET", "CONNECT"].contains(&self.method))
+                    .then_some(("Content-Length", length.as_str())),
+            );
         if !self.path.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(io::Error::other("the path is not percent-encoded"));
         }
@@ -63,6 +66,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
         // Read even after a failed write: a server that refuses an upload may respond and close before the upload ends.
         let answer = Answer::read(&mut self.0, bytes_max).await;
         answer.map_err(|error| sent.err().unwrap_or(error))
+    }
+
+    /// Sends an encoded `CONNECT` request to a proxy, and returns the stream, which then leads to the requested server.
+    pub(super) async fn into_tunnel(mut self, request: &[u8]) -> io::Result<S> {
+        self.write(request).await?;
+        match read_status(&mut self.0).await? {
+            200..300 => Ok(self.0.into_inner()),
+            status => Err(io::Error::other(format!("it responds {status} to CONNECT"))),
+        }
     }
 
     async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {

@@ -4,9 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use urd_client::connect::Connector;
-use urd_client::http1::{Agent, Limits};
+use urd_client::http1::{Agent, Cause, Limits, Route};
 pub use urd_client::http1::{Answer, Error, HttpRequest, Timeouts};
-use urd_client::route::Cause;
 
 use crate::target::Target;
 use crate::tls::{ClientTls, first_cause};
@@ -34,7 +33,7 @@ pub fn send(
         let target: Target = endpoint.parse()?;
         let encryption = tls.encryption(&target, &target)?;
         let connector = Connector::new(target.server, encryption);
-        Ok::<_, Cause>(Agent::start(connector, timeouts, Limits::NONE)?)
+        Ok::<_, Cause>(Agent::start(Route::direct(connector), timeouts, Limits::NONE)?)
     };
     let agent = start().map_err(|error| Error::NotSent(io::Error::other(error.to_string())));
     agent.and_then(|agent| agent.send(request)).map_err(|error| match error {
@@ -103,7 +102,7 @@ mod tests {
     #[test]
     fn invalid_responses_leave_the_outcome_open() {
         for (response, text) in [
-            ("", "not an HTTP/1.1 response"),
+            ("", "the server has closed the connection"),
             ("SSH-2.0\r\n\r\n", "not an HTTP/1.1 response"),
             ("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nab", "the response's end is missing"),
         ] {

@@ -15,8 +15,7 @@ use rustls::{ClientConfig, RootCertStore};
 use rusty_s3::actions::{CreateMultipartUpload, ListObjectsV2};
 use rusty_s3::{Bucket, Credentials, S3Action};
 use urd_base::pem;
-use urd_client::http1::{Agent, Answer, HttpRequest, Limits, Timeouts};
-use urd_client::route::{Cause, route};
+use urd_client::http1::{Agent, Answer, Cause, HttpRequest, Limits, Route, Timeouts};
 
 use super::address::{Address, credentials, variable};
 use crate::archive::file::Error;
@@ -81,8 +80,8 @@ impl Client {
             let bucket = address.resolve()?;
             let proxy = variable(&PROXY_VARIABLES).unwrap_or_default();
             let exceptions = variable(&["NO_PROXY", "no_proxy"]).unwrap_or_default();
-            let connector = route(bucket.base_url().as_str(), &proxy, &exceptions, tls)?;
-            let agent = Agent::start(connector, TIMEOUTS, LIMITS)?;
+            let route = Route::to(bucket.base_url().as_str(), &proxy, &exceptions, tls)?;
+            let agent = Agent::start(route, TIMEOUTS, LIMITS)?;
             Ok::<_, Cause>(Self { address: address.clone(), bucket, agent })
         };
         start().map_err(io::Error::other).map_err(Error::io("use", &address.object("")))

@@ -1,0 +1,138 @@
+//! Decides how the server of a URL is reached: directly, or through the tunnel of an HTTP proxy.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Uri;
+use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tokio::time::timeout;
+
+use super::session::{HttpRequest, Session};
+use crate::connect::{Connector, Encryption, ServerAddress, Socket};
+
+/// An error that is only shown to the user.
+pub type Cause = Box<dyn std::error::Error + Send + Sync>;
+
+/// An HTTP server, and the proxy through which it is reached, if any.
+pub struct Route {
+    pub(super) server: Connector,
+    /// The proxy, and the encoded `CONNECT` request that asks it for a tunnel to the server.
+    proxy: Option<(Connector, Vec<u8>)>,
+}
+
+impl Route {
+    pub fn direct(server: Connector) -> Route {
+        Route { server, proxy: None }
+    }
+
+    /// The route to an `http://` or `https://` URL. `proxy` and `exceptions` have the forms of `HTTPS_PROXY` and `NO_PROXY`,
+    /// and may be empty. `tls` is called only if the server or the proxy uses TLS.
+    pub fn to(
+        url: &str,
+        proxy: &str,
+        exceptions: &str,
+        tls: impl Fn() -> Result<ClientConfig, Cause>,
+    ) -> Result<Route, Cause> {
+        let connector = |url: &Uri| {
+            let authority = url.authority().ok_or("the URL has no host")?;
+            let mut encryption = None;
+            if url.scheme_str() == Some("https") {
+                let name =
+                    ServerName::try_from(authority.host().trim_matches(['[', ']']).to_owned())?;
+                encryption = Some(Encryption { config: Arc::new(tls()?), name });
+            }
+            Ok::<_, Cause>(Connector::new(ServerAddress::Tcp(authority.to_string()), encryption))
+        };
+        let url = url.parse()?;
+        let mut route = Route::direct(connector(&url)?);
+        if let Some(proxy) = proxy_for(&url, proxy, exceptions) {
+            let mut request = HttpRequest::new("CONNECT", &route.server.host_and_port());
+            if let Some(login) = proxy.basic_auth() {
+                request.headers.push(("Proxy-Authorization", login.to_str()?.to_owned()));
+            }
+            route.proxy = Some((connector(proxy.uri())?, request.encode(&request.path)?));
+        }
+        Ok(route)
+    }
+
+    /// Opens a socket or a tunnel to the server. Each address of a host, and the proxy's response, may take `time`.
+    pub(super) async fn open(&self, time: Duration) -> io::Result<Socket> {
+        let Some((proxy, request)) = &self.proxy else {
+            return self.server.open_socket(time).await;
+        };
+        let opening = async {
+            let socket = proxy.open_socket(time).await?;
+            let asking =
+                async { Session::new(proxy.handshake(socket).await?).into_tunnel(request).await };
+            timeout(time, asking).await?.map(Socket::tunnel)
+        };
+        opening.await.map_err(|it| io::Error::other(format!("proxy {}: {it}", proxy.authority())))
+    }
+}
+
+fn proxy_for(url: &Uri, proxy: &str, exceptions: &str) -> Option<Intercept> {
+    let host = url.host()?.to_lowercase();
+    // `Matcher` knows the domains and networks in `NO_PROXY`, but not patterns such as `*.example.com`, `10.*` and `10.`.
+    let is_excepted = exceptions.to_lowercase().split(',').map(str::trim).any(|pattern| {
+        pattern.strip_prefix('*').is_some_and(|end| host.ends_with(end))
+            || pattern.ends_with(['*', '.']) && host.starts_with(pattern.trim_end_matches('*'))
+    });
+    if is_excepted || proxy.is_empty() {
+        return None;
+    }
+    let find = |no: &str| Matcher::builder().all(escape_login(proxy)).no(no).build().intercept(url);
+    if !find("").is_some_and(|it| matches!(it.uri().scheme_str(), Some("http" | "https"))) {
+        tracing::warn!("the proxy in the environment is not used: write it like http://host:3128");
+        return None;
+    }
+    find(exceptions)
+}
+
+/// Percent-encodes all before the last `@` of a proxy's URL, so that no part of a password is taken for the host, and logged.
+fn escape_login(url: &str) -> String {
+    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+    let Some((login, address)) = rest.rsplit_once('@') else { return url.to_owned() };
+    let escape = |byte: u8| match byte.is_ascii_alphanumeric() || b"%:".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    format!("{scheme}://{}@{address}", String::from_iter(login.bytes().map(escape)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_part_of_a_password_becomes_the_host() {
+        for proxy in ["http://a:b/c@d#@p:1/", "a:b/c@d#@p:1", "http://a:b%2Fc%40d%23@p:1"] {
+            let found = proxy_for(&Uri::from_static("http://s3"), proxy, "").unwrap();
+            assert_eq!(found.uri(), "http://p:1/");
+            assert_eq!(found.basic_auth().unwrap(), "Basic YTpiL2NAZCM=");
+        }
+    }
+
+    #[test]
+    fn exceptions_are_names_domains_and_networks() {
+        for (url, proxy, exceptions, is_direct) in [
+            ("https://s3.example.com", "", "", true),
+            ("https://s3.example.com", "socks5://p:1", "", true),
+            ("https://s3.example.com", "p:1", "", false),
+            ("https://s3.example.com", "p:1", "ample.com", false),
+            ("https://s3.example.com", "p:1", "a, S3.example.com", true),
+            ("https://s3.example.com", "p:1", ".example.com", true),
+            ("https://s3.example.com", "p:1", "*.example.com", true),
+            ("http://10.1.2.3:9000", "p:1", "10.0.0.0/8", true),
+            ("http://10.1.2.3:9000", "p:1", "10.*", true),
+            ("http://10.1.2.3:9000", "p:1", "10.1.", true),
+            ("http://10.1.2.3:9000", "p:1", "10.2.*,*.4", false),
+            ("http://[::1]:9000", "p:1", "*", true),
+        ] {
+            let found = proxy_for(&url.parse().unwrap(), proxy, exceptions);
+            assert_eq!(found.is_none(), is_direct, "{url} {proxy} {exceptions}");
+        }
+    }
+}
