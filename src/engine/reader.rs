@@ -116,8 +116,8 @@ impl Reader {
     }
 
     /// Counts the keys in `range` that existed just after the change `until`. `None` once `budget` index entries are read: call
-    /// it again with the same `count`. It uses stored sums, and reads an index leaf only if the range begins or ends there, or if
-    /// the leaf has creations or deletions both before and after `until`.
+    /// it again with the same `count`, which keeps the progress. It adds the key counts that index branches store, and reads a
+    /// leaf only if the range begins or ends there, or if it has creations or deletions both before and after `until`.
     pub fn count_at(
         &self,
         count: &mut Count,

@@ -111,7 +111,7 @@ fn with_imports(file: FileDescriptor) -> Vec<Bytes> {
     files.iter().map(|file| file.encode_to_vec().into()).collect()
 }
 
-/// Answers the requests of a stream until the client ends it, or until `drained` is ready.
+/// Answers gRPC reflection requests until the client ends the stream, or until `drained` signals that the server is stopping.
 pub async fn serve(mut stream: Box<dyn ReplyStream>, drained: impl Future<Output = ()>) {
     let stopped = after(drained, Some(Unavailable::Stopped.into()));
     let end = or(stopped, converse(&mut *stream)).await;

@@ -101,7 +101,7 @@ fn plain_number(text: &str) -> Option<i64> {
     whole(&joined)
 }
 
-/// Parses a whole number in another notation, such as `8e9` or `100.0`.
+/// Parses a whole number that may be written with an exponent or a decimal point, such as `8e9` or `100.0`.
 pub fn whole(text: &str) -> Option<i64> {
     let is_decimal = text.contains(|c: char| c.is_ascii_digit())
         && text.chars().all(|c| c.is_ascii_digit() || matches!(c, '.' | 'e' | 'E' | '+' | '-'));

@@ -37,7 +37,7 @@ impl ProposalId {
         numbers.as_flattened().try_into().expect("invariant: three numbers")
     }
 
-    /// Reads the id at the start of an entry's context. A leader's empty entry has none.
+    /// Reads the proposal id at the start of a raft entry's context. A leader's empty entry has none.
     pub(super) fn from_context(context: &[u8]) -> Option<Self> {
         let [member, start_id, sequence] =
             context.as_chunks().0.first_chunk()?.map(u64::from_le_bytes);

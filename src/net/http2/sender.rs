@@ -218,7 +218,7 @@ impl Sender {
         self.end_block(at, stream, flag::END_HEADERS);
     }
 
-    /// Writes the trailers that end a gRPC response with messages.
+    /// Ends a gRPC response whose headers were already sent, by writing its trailers.
     pub(super) fn grpc_trailers(&mut self, stream: u32, status: &Status) {
         let at = self.begin_block();
         self.put_status(status);

@@ -37,7 +37,7 @@ pub(crate) struct Args {
     /// The CAs of the cluster's certificates
     #[arg(long, value_name = "FILE", requires = "endpoints")]
     cacert: Option<PathBuf>,
-    /// A client certificate
+    /// A client certificate for the cluster at --endpoints
     #[arg(long, value_name = "FILE", requires_all = ["endpoints", "key"])]
     cert: Option<PathBuf>,
     /// The key of --cert

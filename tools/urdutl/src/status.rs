@@ -1,4 +1,4 @@
-//! `urdutl status`: the numbers that checkpoint and log record.
+//! `urdutl status`: the ids, revisions and raft indexes in a data directory.
 
 use std::io::Write;
 
@@ -15,7 +15,7 @@ use crate::failure::Failure;
 use crate::member::{Directories, Log, Member};
 use crate::output::{self, Format};
 
-/// Print the numbers that checkpoint and log record, without verifying all pages
+/// Print the ids, revisions and raft indexes in a data directory, without verifying all pages
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]

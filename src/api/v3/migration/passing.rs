@@ -124,7 +124,7 @@ fn permit(view: &View, call: &Call) -> Result<(), Status> {
     Ok(view.permit(caller, &command)?)
 }
 
-/// The header of any response from etcd.
+/// Any response from etcd, of which only the field `header` is decoded.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Headed {
     #[prost(message, optional, tag = "1")]

@@ -90,7 +90,7 @@ pub(in crate::archive) fn read_identities(
     let text = std::fs::read_to_string(path).map_err(Error::io("read", path))?;
     let lines: Vec<&str> = text.trim_start_matches('\u{feff}').lines().map(str::trim).collect();
     let file = IdentityFile::from_buffer(lines.join("\n").as_bytes()).ok();
-    // The library's error is left out, so that no part of a key can reach a log.
+    // Drop the parse error of `age`: it could quote a part of a private key, which must not be logged.
     let found = file.and_then(|it| it.into_identities().ok()).filter(|it| !it.is_empty());
     let reason =
         || io::Error::other("it must have private keys as age-keygen writes them, one on a line");

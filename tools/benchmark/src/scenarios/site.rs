@@ -366,7 +366,7 @@ async fn until_silent(channel: &Channel) -> Duration {
     failover::REQUEST_MAX
 }
 
-/// Connects to the endpoint of `dial`. With a failover plan it also tries the ones after it.
+/// Connects to the endpoint of `dial`. If that fails, tries the next endpoints in the list of `failover`, if given.
 async fn connect(dial: Dial, failover: Option<FailoverPlan>) -> Result<Channel, TransportError> {
     let Some(failover) = failover else { return Channel::connect(dial).await };
     let mut dials: Vec<Dial> = failover.places.into_iter().map(|(_, dial)| dial).collect();
