@@ -42,7 +42,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut descriptors = protox::compile(SOURCES, ["proto"])?;
     prost_build::Config::new().bytes(["."]).skip_debug(SECRET).compile_fds(descriptors.clone())?;
 
-    // Drop source positions and comments from the stored descriptors: only the compiler's messages need them.
+    // Drop source positions and comments from the stored descriptors: only the protobuf compiler's diagnostics need them.
     for file in &mut descriptors.file {
         file.source_code_info = None;
     }

@@ -23,7 +23,7 @@ const NESTED_FIELD: u32 = 4;
 /// A message that can be nested in itself: `TxnRequest` or `TxnResponse`.
 pub trait Nesting: Message + Default {
     type Op: Message + Default;
-    /// The numbers of the fields that are lists of operations.
+    /// The protobuf field numbers of the message's lists of operations, such as `success` and `failure`.
     const OPS_FIELDS: &[u32];
     /// The list of operations with this field number, which is one of `OPS_FIELDS`.
     fn ops(&mut self, field: u32) -> &mut Vec<Self::Op>;

@@ -15,7 +15,7 @@ pub struct Limits {
     pub watch_progress_interval: Duration,
     /// `--quota-backend-bytes`, or its default. Negative: no quota.
     pub quota_bytes: i64,
-    /// `--compress-values`.
+    /// `--compress-values`: whether the long values of puts are stored compressed.
     pub compresses_values: bool,
     /// `--max-learners`.
     pub learners: u64,
@@ -33,7 +33,7 @@ pub struct Limits {
     pub v2_history: u64,
     /// `--enable-pprof`.
     pub serves_profiles: bool,
-    /// `--enable-console`.
+    /// `--enable-console`: whether the member serves its web console.
     pub console: bool,
 }
 

@@ -91,7 +91,7 @@ pub struct Reported {
     pub report: Result<MemberReport, String>,
 }
 
-/// The newest status reports of all members. They are collected together, so that their numbers can be compared.
+/// The newest status reports of all members. They are collected together, so that their indexes and revisions are comparable.
 #[derive(Default)]
 pub struct MemberReports {
     pub is_wanted: AtomicBool,

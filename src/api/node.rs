@@ -146,10 +146,10 @@ pub trait Upkeep: Tasks {
     fn count_range(&self);
     /// Records the duration of a read in the metrics.
     fn measure(&self, read: Measured, took: Duration);
-    /// Counts a snapshot that is sent to a client. Returns a number for [`Upkeep::snapshot_ended`].
+    /// Records in the metrics that a client begins to download a snapshot. Returns an id for [`Upkeep::snapshot_ended`].
     fn snapshot_begun(&self) -> u64;
     fn snapshot_ended(&self, number: u64);
-    /// Counts a health check: one of `/livez` or `/readyz`, or `/health`.
+    /// Counts a health check's result in the metrics. `check` names a check of `/livez` or `/readyz`, and is empty for `/health`.
     fn count_check(&self, endpoint: &'static str, check: &'static str, passes: bool);
     /// The newest status report of each member. A call requests newer ones, so there are none until shortly after the first call.
     fn member_reports(&self) -> Arc<Vec<Reported>>;

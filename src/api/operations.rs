@@ -3,7 +3,7 @@
 use urd_proto::etcdserverpb::{TxnResponse, response_op};
 use urd_store::Response;
 
-/// Numbers of operations by kind, for the metrics.
+/// Numbers of puts, deletions, transactions and ranges inside transactions, for the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Operations {
     /// Number of puts, including those in transactions.

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// Time between two samples.
+/// Time between two samples of the request rates and put latencies that the web console plots.
 pub const INTERVAL: Duration = Duration::from_secs(10);
 /// Samples that are kept: those of one hour.
 const SAMPLES_MAX: usize = 360;
@@ -16,11 +16,11 @@ pub struct Sample {
     pub time: i64,
     /// gRPC calls a second to this member.
     pub own_calls: f32,
-    /// gRPC calls a second to all members that have reported theirs.
+    /// gRPC calls a second in the cluster, summed over the members that have reported their call counts.
     pub calls: f32,
     /// Requests a second that this member has applied.
     pub writes: f32,
-    /// Median and 99th percentile of each stage of a put, in seconds. `None` if there was no put.
+    /// Median and 99th percentile, in seconds, of a put's stages: queue, log, replicate, apply, answer. `None` without puts.
     pub stages: [Option<[f32; 2]>; 5],
 }
 

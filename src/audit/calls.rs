@@ -10,8 +10,8 @@ use crate::rpc::layer::Step;
 use crate::rpc::observed::{End, Observer};
 use crate::rpc::{Call, Event, Method};
 
-/// Requests up to this size are copied for the thread that writes the audit log. Of larger ones, it gets only the JSON fields.
-/// Sharing the request's bytes would keep the connection's whole receive buffer in memory.
+/// Requests up to this size are copied for the audit log's thread. For a larger one, the shard builds the audit record's JSON
+/// fields itself. Sharing the request's bytes would keep the connection's whole receive buffer in memory.
 const COPIED_BYTES_MAX: usize = 4096;
 
 /// Whether a method may change something. Logins and renewed leases do not count.

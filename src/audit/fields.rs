@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 pub(super) struct Fields(pub(super) String);
 
 impl Fields {
-    /// Adds a number, a boolean, or JSON text.
+    /// Adds a JSON field whose value is written without quotes or escapes: a number, a boolean, or JSON text.
     pub(super) fn plain(&mut self, name: &str, value: impl Display) -> &mut Self {
         if !self.0.is_empty() {
             self.0.push(',');
@@ -24,12 +24,12 @@ impl Fields {
         self.plain(name, serde_json::Value::from(value))
     }
 
-    /// Adds an id as a hexadecimal string, as etcdctl prints it. JSON's numbers cannot hold all 64-bit ids exactly.
+    /// Adds a JSON field with `id` as a hexadecimal string, as etcdctl prints it. JSON's numbers cannot hold all 64-bit ids.
     pub(super) fn id(&mut self, name: &str, id: u64) -> &mut Self {
         self.plain(name, format_args!("\"{id:x}\""))
     }
 
-    /// Adds bytes as text. Bytes that are not UTF-8 are written in base64, and the field's name gets the suffix `_base64`.
+    /// Adds a JSON field with `value` as a string. A value that is not UTF-8 is written in base64, and `_base64` ends the name.
     pub(super) fn bytes(&mut self, name: &str, value: &[u8]) -> &mut Self {
         match std::str::from_utf8(value) {
             Ok(text) => self.text(name, text),

@@ -15,7 +15,7 @@ use crate::rpc::{Body, Client};
 /// An audited v2 request in progress. Dropping it logs "there was no response": the change may still have been made.
 pub struct Entry {
     log: Arc<AuditLog>,
-    /// The sender and the request. `None` once their record is queued for the audit log.
+    /// The v2 request and the client that sent it. `None` once their record is queued for the audit log.
     request: Option<(Actor, AuditedRequest)>,
     user: v2::ProvenUser,
 }

@@ -18,7 +18,7 @@ pub(super) const QUEUED_BYTES_MAX: usize = 16 << 20;
 const GATHER: Duration = Duration::from_millis(10);
 /// Buffered audit lines are written to the file as soon as they reach this size.
 const WRITE_BYTES: usize = 256 << 10;
-/// Least time between two warnings about lost audit lines in the member's log.
+/// Shortest time between two warnings that audit lines were lost.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Numbers of written and of lost audit lines, for the metrics.

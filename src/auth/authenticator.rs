@@ -43,7 +43,7 @@ pub enum Proof {
 /// The current time on the monotonic clock and the wall clock, to check whether a token has expired.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// The time on the monotonic clock.
+    /// The current monotonic time, against which the expiry of a simple token is checked.
     pub instant: Instant,
     /// The current Unix time in seconds, against which the expiry of a JWT is checked.
     pub unix: u64,

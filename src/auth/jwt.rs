@@ -42,7 +42,7 @@ pub enum KeyError {
         path: PathBuf,
         source: io::Error,
     },
-    /// A file has no key, or a key for another algorithm.
+    /// A key file of `--auth-token` has no key that suits the configured signing algorithm.
     #[error(
         "--auth-token: {setting} {} is not a key for {algorithm}: it must be a PEM file with {expected}",
         path.display()

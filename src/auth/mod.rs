@@ -29,7 +29,7 @@ pub use self::simple::{SimpleToken, new_token};
 /// The kind of tokens that a member uses.
 #[derive(Debug)]
 pub enum Tokens {
-    /// Only a certificate proves a user.
+    /// No tokens are issued or accepted. Users can authenticate only with a TLS client certificate.
     None,
     /// Tokens that expire when they are not used for `ttl`.
     Simple {

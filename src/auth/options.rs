@@ -39,7 +39,7 @@ pub struct JwtOptions {
     pub private_key: Option<PathBuf>,
     /// `ttl` of `--auth-token`: how long a JWT is valid after it is signed.
     pub ttl: Duration,
-    /// Unknown settings. As in etcd, they are ignored with a warning.
+    /// Unknown settings in `--auth-token=jwt,...`. As in etcd, they are ignored with a warning.
     pub unknown: Vec<String>,
 }
 
@@ -114,7 +114,7 @@ impl JwtOptions {
         settings: &[(&str, &str)],
         duration: impl Fn(&str) -> Result<Duration, String>,
     ) -> Result<Self, String> {
-        // As in etcd, a setting with an empty value counts as missing.
+        // As in etcd, a setting of `--auth-token` with an empty value, such as `ttl=`, counts as missing.
         let value = |name: &str| {
             let found = settings.iter().find(|(known, _)| *known == name);
             found.map(|(_, value)| *value).filter(|value| !value.is_empty())

@@ -24,7 +24,7 @@ const KNOWN_MAX: usize = 256 * 1024;
 /// Expired tokens are removed when the map has twice as many tokens as after the last removal, and at least this many.
 const SEARCH_MIN: usize = 1024;
 
-/// Creates a token of random letters, a dot and `index`. Fails if the system gives no random numbers.
+/// Creates an auth token of random letters, a dot and the applied raft `index`. Fails if the system gives no random numbers.
 pub fn new_token(index: u64) -> Result<Secret<String>, aws_lc_rs::error::Unspecified> {
     const ALPHABET: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
     let mut token = String::with_capacity(LETTERS + 21);

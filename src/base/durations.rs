@@ -86,7 +86,7 @@ impl<const N: usize> Clone for Histogram<N> {
 /// Metrics of an operation, such as sending a snapshot: durations of successes, and counts of failed and running attempts.
 #[derive(Clone, Debug)]
 pub struct Attempts<const N: usize> {
-    /// Durations of the successful attempts.
+    /// Durations of the successful attempts at an operation, such as sending a snapshot.
     pub succeeded: Histogram<N>,
     pub failed: u64,
     pub under_way: u64,
@@ -102,7 +102,7 @@ impl<const N: usize> Attempts<N> {
         self.under_way += 1;
     }
 
-    /// Counts the end of an attempt. `succeeded` is its duration, or `None` if it failed.
+    /// Counts the end of an operation, such as sending a snapshot. `succeeded` is its duration, or `None` if it failed.
     pub fn end(&mut self, succeeded: Option<Duration>) {
         self.under_way -= 1;
         match succeeded {

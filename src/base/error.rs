@@ -178,7 +178,7 @@ pub enum Unavailable {
     /// The member is overloaded: it has reached a limit on waiting requests or their memory.
     #[error("too many requests")]
     TooManyRequests,
-    /// The quota is used up.
+    /// The storage quota (`--quota-backend-bytes`) is used up.
     #[error("database space exceeded")]
     NoSpace,
     #[error("no space left on the disk")]

@@ -88,7 +88,7 @@ pub const LEASE_KEYS_PER_EXPIRY: usize = 1024;
 pub const LEASE_CHECKPOINTS_PER_ENTRY: usize = 512;
 /// Most keep-alive and time-to-live requests of one shard that wait for a response from the log shard.
 pub const LEASE_REQUESTS_PER_SHARD_MAX: usize = 65_536;
-/// Unanswered keep-alives of one stream. The next one is not read until a response was sent.
+/// Most unanswered lease keep-alives of one stream. At this limit, the next one is not read until a response was sent.
 pub const KEEP_ALIVES_PER_STREAM: usize = 64;
 
 /// Most bytes in a v2 node's path. Long paths are costly: a write also creates each missing parent directory, with its full path.
@@ -194,7 +194,7 @@ const _: () = assert!(RANGE_AT_ONCE_BYTES < RANGE_SLICE_BYTES);
 const _: () = assert!(REQUEST_BYTES_MAX < PROPOSAL_BYTES_PER_SHARD_MAX);
 const _: () = assert!(BATCH_BYTES_WORTH_A_WRITE <= BATCH_BYTES);
 const _: () = assert!(PEER_MESSAGE_BYTES_MAX < PEER_QUEUE_BYTES_MAX);
-// The expiries and checkpoints of leases must fit in a batch. An encoded lease id takes up to 10 bytes, a checkpoint up to 24.
+// One entry's expired leases and remaining TTLs must fit in a batch. A lease id takes up to 10 bytes, with its TTL up to 24.
 const _: () = assert!(LEASES_PER_EXPIRY * 10 + LEASE_CHECKPOINTS_PER_ENTRY * 24 < BATCH_BYTES);
 const _: () = assert!(BATCH_REQUESTS_WORTH_A_WRITE <= BATCH_REQUESTS_MAX);
 const _: () = assert!(WINDOW_BYTES_MAX > REQUEST_BYTES_MAX);

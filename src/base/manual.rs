@@ -19,12 +19,12 @@ use crate::command_line::is_called;
 pub enum ManualCommand {
     /// Print a completion script for a shell
     Completion {
-        /// The shell
+        /// The shell for which to print the completion script
         shell: Shell,
     },
     /// Write the manual pages to a directory
     Manual {
-        /// The directory, which is created if it is missing
+        /// The directory for the manual pages. It is created if it is missing
         directory: PathBuf,
     },
 }

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::{getegid, geteuid};
 
-/// Returns a text to append to an error about `path` or about a file in it. The text is empty unless `error` was caused by
-/// a denied permission.
+/// Returns a hint about file ownership, to append to an error about `path` or about a file in it. The hint is empty unless
+/// `error` was caused by a denied permission.
 pub fn explain(path: &Path, error: &(dyn Error + 'static)) -> String {
     if !is_denied(error) {
         return String::new();

@@ -86,7 +86,7 @@ impl<T: Send + 'static> Queue<T> {
         self.changed.notify_all();
     }
 
-    /// Whether [`Queue::end`] was called.
+    /// Whether the process is ending, as announced by [`Queue::end`].
     pub fn is_ending(&self) -> bool {
         self.lock().is_ending
     }
@@ -118,7 +118,7 @@ impl<T: Send + 'static> Queue<T> {
         mem::take(&mut state.lost)
     }
 
-    /// Frees `size` of the queue's capacity. Items that the writer has taken use capacity until they are released.
+    /// Frees `size` of the queue's capacity. Items keep using capacity after `take` has removed them, until this call.
     pub fn release(&self, size: usize) {
         self.lock().size -= size;
     }

@@ -15,7 +15,8 @@ pub trait Runner {
     fn finish(self);
 }
 
-/// Fails if the output of a script in `folder`, a path in the repository, differs from the file. Each script gets a new runner.
+/// Runs each test script in `folder`, a path in the repository, with a new runner. Fails if the output differs from the expected
+/// output in the script.
 pub fn replay<R: Runner>(folder: &str, runner: impl Fn() -> R) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(folder);
     let scripts = fs::read_dir(&folder).expect("the folder exists");

@@ -10,7 +10,7 @@ use crate::url::Url;
 /// A running cluster of etcd or Urd, and how to connect to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Source {
-    /// Client URLs of the cluster's members.
+    /// Client URLs of the members of the cluster to connect to.
     pub endpoints: Vec<Url>,
     /// Certificates for `https` and `unixs` endpoints.
     pub tls: tls::Settings,

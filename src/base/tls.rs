@@ -145,7 +145,7 @@ const SUPPORTED: &[CipherSuite] = &[
     suite("TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305", 0xcca9),
 ];
 
-/// The suites without authenticated encryption or without forward secrecy. Only Go has them.
+/// The cipher suites that Go implements and rustls does not. They lack authenticated encryption or forward secrecy.
 #[rustfmt::skip]
 const UNSUPPORTED: &[CipherSuite] = &[
     suite("TLS_RSA_WITH_RC4_128_SHA", 0x0005),

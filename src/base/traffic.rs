@@ -22,9 +22,9 @@ pub struct PeerTraffic {
     pub received_appends: u64,
     /// Messages that were not sent because the peer was unreachable or slow.
     pub dropped_messages: u64,
-    /// Connections that broke or could not be established.
+    /// Number of connections to the peer that broke or could not be established.
     pub failures: u64,
-    /// Times that an established connection was lost.
+    /// How often an established connection to the peer was lost.
     pub disconnects: u64,
     /// Round-trip times to the peer, measured with pings, not with raft's messages.
     pub round_trips: RoundTrips,
@@ -70,7 +70,7 @@ impl PeerTraffic {
 pub struct RoundTrips {
     pub count: u64,
     pub total: Duration,
-    /// The sum of the squared round-trip times, in square seconds.
+    /// The sum of the squared round-trip times to a peer, in square seconds, for their standard deviation.
     pub squares: f64,
     pub last: Duration,
     pub shortest: Duration,

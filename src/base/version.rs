@@ -65,7 +65,7 @@ pub const FIRST: Version = Version(2);
 /// it assumes this version for a voter that has never started. That voter is refused if it then starts with an older release.
 pub const PREVIOUS_RELEASE: Version = Version(9);
 
-/// The versions that this release understands.
+/// The versions of the protocol between members that this release understands.
 pub const UNDERSTOOD: Range = Range { lowest: FIRST, highest: Version(11) };
 
 /// A feature that needs a minimum protocol version; see "How to add a feature" in the module's documentation.
@@ -75,23 +75,23 @@ pub enum Feature {
     ClusterVersion,
     /// Support for etcd's v3 authentication: log entries that change users and roles, and entries that name the user of a write.
     Authentication,
-    /// A migration from another cluster: requests that copy its changes, and the record of the progress.
+    /// Support for migrating from another cluster: log entries that copy its changes, and the store's record of the progress.
     Migration,
     /// Support for the log entry that enables or cancels a cluster downgrade, and for its record in the store.
     Downgrade,
     /// Forwarded proposals carry a term, and the leader of any other term drops them. So a follower knows when a proposal was not
     /// applied, and can propose it again.
     BoundProposals,
-    /// Learners that are promoted automatically: a flag in the entry that adds the learner, and in its member record.
+    /// Support for promoting learners automatically: a flag in the log entry that adds the learner, and in its member record.
     AutoPromotion,
-    /// Puts and transactions with compressed values, in entries and in the store.
+    /// Support for compressed values in the puts and transactions of log entries, and in the store.
     CompressedValues,
-    /// Applying a transaction fails if its compares read too many keys.
+    /// Once the cluster version has this feature, applying a transaction fails if its compares read too many keys.
     LimitedCompares,
     /// Three additions to a migration from etcd: a copied change may span several log entries, a flag records that etcd's users
     /// were copied, and a copied lease expires only after it has expired at etcd (`urd_store::mirror::Hold`).
     MigrationHold,
-    /// Transactions in entries that nest so deeply (`urd_proto::txn::DEEP`) that prost alone does not decode them.
+    /// Support for log entries whose transactions nest so deeply (`urd_proto::txn::DEEP`) that prost alone does not decode them.
     DeepTransactions,
     /// A flag on v2 writes without credentials, so that the store rejects them once v3's authentication is enabled.
     GuestsOfV2,
@@ -146,7 +146,7 @@ impl fmt::Display for Version {
     }
 }
 
-/// The versions that a release understands, both bounds included.
+/// The versions of the protocol between members that a release understands, both bounds included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range {
     pub lowest: Version,

@@ -188,16 +188,16 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// A TCP socket, a unix socket, or a tunnel.
+/// A TCP socket, a unix socket, or a tunnel through an HTTP proxy.
 trait TokioSocket: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send {}
 
 impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send> TokioSocket for S {}
 
-/// A socket with the traits of `futures`.
+/// Adapts a tokio socket to `AsyncRead` and `AsyncWrite` of `futures`.
 pub(super) struct Socket(Pin<Box<dyn TokioSocket>>);
 
 impl Socket {
-    /// A socket whose bytes go through `stream`, the connection to a proxy.
+    /// A socket whose bytes go through `stream`, a tunnel through an HTTP proxy.
     pub(super) fn tunnel(stream: Stream<Socket>) -> Socket {
         Socket(Box::pin(TokioIo::new(Connection(stream))))
     }
@@ -233,7 +233,7 @@ impl AsyncWrite for Socket {
     }
 }
 
-/// A connection with hyper's traits.
+/// Adapts a plain or TLS connection to hyper's `Read` and `Write`.
 pub struct Connection(Stream<Socket>);
 
 impl Read for Connection {

@@ -26,7 +26,8 @@ use crate::raw::Raw;
 
 /// Maximum number of logins for one request. Each change of users and roles makes a new login necessary.
 const LOGINS_MAX: usize = 10;
-/// An older auth token is renewed before a stream opens: etcd rejects an expired one only later, at a request on the stream.
+/// An auth token older than this is renewed before a stream opens. etcd would open the stream with an expired token, and then
+/// reject the requests on it.
 const TOKEN_AGE_MAX: Duration = Duration::from_secs(5);
 /// As in etcdctl, a call with a timeout below this fails before its request is sent. It is the resolution of tokio's timers.
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
@@ -44,7 +45,7 @@ pub trait Policy {
     /// The endpoints in the order in which to try them. Not empty.
     fn targets(&self) -> Vec<Self::Target>;
 
-    /// Connects to an endpoint and checks it, within the dial timeout.
+    /// Opens a usable connection to the endpoint `target`, within the dial timeout.
     async fn dial(
         &self,
         target: &Self::Target,

@@ -168,7 +168,7 @@ impl ServerPolicy {
         }
     }
 
-    /// Requests a token, without a timeout. `None` without a user, or if authentication is not enabled.
+    /// Logs in, without a timeout, and returns the auth token. `None` if no user is configured, or authentication is disabled.
     async fn token(&self, link: &Link) -> Result<Option<Bytes>, Unusable<Status>> {
         let Some(login) = &self.login else { return Ok(None) };
         link.authenticate(login.clone()).await.map_err(|status| match status {
@@ -180,7 +180,7 @@ impl ServerPolicy {
         })
     }
 
-    /// Whether to skip learners' endpoints. Only a proxy with a single endpoint uses one, for the few requests it serves.
+    /// Whether to skip learners, which serve few kinds of requests. Only a proxy with a single endpoint uses a learner.
     fn skips_learners(&self) -> bool {
         !self.passes || self.targets.borrow().len() > 1
     }
@@ -322,7 +322,7 @@ impl Endpoints {
     /// Restricts the client to endpoints of the cluster with this id.
     pub(super) fn stay_with(&self, cluster: u64) {
         if self.policy.cluster.replace(Some(cluster)) != Some(cluster) {
-            // Drop the current connection, which may belong to another cluster.
+            // The required cluster id has changed, and the current connection was not checked against the new id.
             self.disconnect();
         }
     }
@@ -440,7 +440,7 @@ fn read_password(password: &Password) -> Result<String, StartError> {
 pub enum StartError {
     #[error(transparent)]
     Tls(#[from] crate::tls::Error),
-    /// The host of an endpoint is not a valid name in a certificate.
+    /// An endpoint's host is not a valid TLS server name, so no certificate can match it.
     #[error("cannot connect to {0} with TLS: its host is not a valid name in a certificate")]
     Name(String),
     /// The file with the password cannot be read.

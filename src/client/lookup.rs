@@ -43,7 +43,8 @@ pub async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     on_thread(move || name.to_socket_addrs().map(Iterator::collect)).await
 }
 
-/// Calls [`check_remote`] with the system's resolver, on a new thread if names have to be resolved.
+/// Checks that a certificate with `names` is for the address `remote`. Any DNS lookups use the system's resolver, on a new
+/// thread.
 pub async fn check_host(names: &Names, remote: IpAddr) -> Result<(), String> {
     let forward = |name: &str| -> io::Result<Vec<IpAddr>> {
         Ok((name, 0).to_socket_addrs()?.map(|address| address.ip()).collect())
@@ -58,7 +59,7 @@ pub async fn check_host(names: &Names, remote: IpAddr) -> Result<(), String> {
     checked.unwrap_or_else(|error| Err(format!("cannot check the certificate's hosts: {error}")))
 }
 
-/// Runs `lookup`, or another call that waits for the network, on a new thread.
+/// Runs `lookup` on a new thread. It may be any blocking network call, such as a DNS query or a TCP connect.
 pub async fn on_thread<T: Send + 'static>(
     lookup: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {

@@ -32,7 +32,7 @@ const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 /// Where a new cluster finds its members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Discovery {
-    /// SRV records in DNS.
+    /// The members find each other through a domain's SRV records (`--discovery-srv`).
     Dns(Domain),
     /// The members register at another running cluster, the discovery cluster.
     Registry(Box<Registry>),

@@ -56,7 +56,7 @@ pub enum Failure {
     #[error("configuration file {}, line {line}: {reason}", path.display())]
     FileInvalid {
         path: PathBuf,
-        /// Line number, counted from 1.
+        /// The number of the invalid line in the configuration file, counted from 1.
         line: usize,
         /// Why the configuration file is invalid, and how to correct it.
         reason: String,

@@ -15,7 +15,7 @@ pub(super) fn value(settings: &Settings, gate: &str) -> Result<Option<bool>, Fai
     Ok(gates.get(gate).or(all).copied())
 }
 
-/// Whether `--feature-gates` sets `gate` to true. Not for gates that Urd ignores.
+/// Whether `--feature-gates` sets `gate` to true. `gate` must be one that has an effect in Urd.
 pub(super) fn is_on(settings: &Settings, gate: &str) -> Result<bool, Failure> {
     Ok(value(settings, gate)? == Some(true))
 }

@@ -101,8 +101,8 @@ pub(super) fn read(
     Ok(reader.settings)
 }
 
-/// Adds advice to an error of the parser. The cause is often an invisible character: a tab at the begin of a line, or a
-/// no-break space that was copied from a web page.
+/// Adds advice to a YAML syntax error in the configuration file. The cause is often an invisible character: a tab at the start of
+/// a line, or a no-break space that was copied from a web page.
 fn with_advice(reason: String, text: &str) -> String {
     const SPECIAL: [&str; 3] = ["unexpected character", "anchor or alias", "mapping values"];
     let found = text.lines().zip(1..).find_map(|(line, number)| {

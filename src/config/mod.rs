@@ -79,7 +79,7 @@ pub struct Config {
     pub listen_client_urls: Vec<ListenUrl>,
     /// Addresses that serve only HTTP to clients. If there are any, `listen_client_urls` serve only gRPC.
     pub listen_client_http_urls: Vec<ListenUrl>,
-    /// Addresses for other members. Not empty.
+    /// Addresses at which this member listens for its peers. Not empty.
     pub listen_peer_urls: Vec<ListenUrl>,
     /// Additional addresses for metrics and health checks.
     pub listen_metrics_urls: Vec<ListenUrl>,
@@ -220,7 +220,7 @@ pub struct Keepalive {
     pub min_time: Duration,
     /// The server pings a client that sends nothing for this long.
     pub interval: Duration,
-    /// How long the server waits for the response to its ping.
+    /// How long the server waits for a client to acknowledge an HTTP/2 keepalive ping.
     pub timeout: Duration,
 }
 
@@ -245,7 +245,7 @@ impl Config {
         i64::try_from(milliseconds.div_ceil(1000)).unwrap_or(i64::MAX)
     }
 
-    /// The directory with the member's files.
+    /// The subdirectory `member` of the data directory, which has the member's files.
     pub fn state_dir(&self) -> PathBuf {
         state_dir(&self.data_dir)
     }

@@ -13,7 +13,7 @@ pub(super) fn is_misspelt(name: &str, known: &str) -> bool {
     changes <= 2 && 3 * changes <= name.len()
 }
 
-/// Returns the current flag that is most similar to `name`, unless none is similar.
+/// Returns the flag that is most similar to `name`, unless none is similar. Never suggests a flag that etcd has removed.
 pub(super) fn nearest(name: &str) -> Option<&'static str> {
     FLAGS
         .iter()

@@ -109,7 +109,7 @@ impl Environment {
             let Some(name) = name.to_str().filter(|name| name.starts_with("ETCD_")) else {
                 continue;
             };
-            // The value of an unknown variable is not used, so it does not have to be UTF-8.
+            // An `ETCD_` environment variable that matches no flag need not be UTF-8, since its value is not used.
             let is_flag = FLAGS.iter().any(|flag| flag.variable() == name);
             let value = match value.into_string() {
                 Ok(value) => value,
@@ -126,7 +126,7 @@ impl Environment {
         Ok(Environment { variables: ours })
     }
 
-    /// Removes the variable of a flag and returns its name and value. Returns `None` if it is empty.
+    /// Takes the name and value of `flag`'s `ETCD_` variable out of this copy of the environment. `None` if it is unset or empty.
     pub(super) fn take(&mut self, flag: &Flag) -> Option<(String, String)> {
         self.variables.remove_entry(&flag.variable()).filter(|(_, value)| !value.is_empty())
     }

@@ -179,7 +179,7 @@ impl Settings {
         (!is_flag && !has_tls).then(|| format!("there is no TLS without --{certificate}"))
     }
 
-    /// Appends the origins of all flags that the text of `failure` names.
+    /// Appends to the text of `failure` where each flag that it names was set, such as in an environment variable.
     pub(super) fn with_origins(&self, failure: Failure) -> Failure {
         let Failure::Invalid(text) = failure else { return failure };
         let is_named = |name: &str| {

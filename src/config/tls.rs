@@ -152,8 +152,7 @@ fn common(settings: &Settings, warnings: &mut Vec<String>) -> Result<tls::Settin
     Ok(tls::Settings { cipher_suites: supported, min_version, max_version, ..default })
 }
 
-/// Reads the settings for connections from this process to another cluster. The names are those of the flags for the
-/// certificate, its key and the CA certificates.
+/// Reads the TLS settings for connecting to another cluster from the flags whose names are in `cert`, `key` and `ca`.
 pub(super) fn of_client(
     settings: &Settings,
     [cert, key, ca]: [&'static str; 3],

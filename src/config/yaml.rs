@@ -154,7 +154,7 @@ impl<'a> Tree<'a> {
                 _ => return Err(malformed(key.line, "a key must be a plain value".to_owned())),
             }
         }
-        // Keys of the map take precedence over merged ones.
+        // A map's own keys take precedence over those that YAML's `<<` merges into it.
         merged.retain(|entry: &Entry| entries.iter().all(|own: &Entry| own.key != entry.key));
         entries.extend(merged);
         Ok(entries)

@@ -1,6 +1,6 @@
 //! Shares a CPU between a job and a shard.
 
-/// Yields the CPU to a waiting thread. Otherwise a shard would wait for the scheduler's next tick, up to 10 ms.
+/// Yields a background job's CPU. Otherwise a shard on that CPU would wait for the scheduler's next tick, up to 10 ms.
 pub(crate) fn give_way() {
     std::thread::yield_now();
 }

@@ -20,7 +20,7 @@ thread_local! {
     static QUEUE: RefCell<Option<Queue>> = RefCell::new(Queue::new());
 }
 
-/// Makes all `reads` at the same time. `take` gets the bytes of each, or `None` where there was no read or it has failed.
+/// Runs all `reads` concurrently. `take` gets the bytes of each element, or `None` if the element is `None` or its read failed.
 pub(crate) fn read_all<T>(
     reads: &[Option<Read<'_>>],
     take: impl FnOnce(&[Option<&[u8]>]) -> T,
@@ -114,7 +114,7 @@ impl Queue {
             match usize::try_from(result) {
                 Ok(complete) => rest = &mut rest[complete..],
                 Err(_) if std::io::Error::last_os_error().raw_os_error() == Some(libc::EINTR) => {}
-                // Reads may still write to the buffer, so unwinding would be unsound.
+                // The kernel may still write to the buffer of the submitted AIO reads, so a panic that frees it would be unsound.
                 Err(_) => std::process::abort(),
             }
         }
@@ -125,7 +125,7 @@ impl Queue {
 impl Drop for Queue {
     #[allow(unsafe_code)]
     fn drop(&mut self) {
-        // SAFETY: the context is this queue's, and is not used again.
+        // SAFETY: this queue owns the AIO context, and does not use it again.
         unsafe { libc::syscall(libc::SYS_io_destroy, self.context) };
     }
 }

@@ -238,7 +238,7 @@ pub(crate) async fn write_draft<D: Disk>(
     disk.sync_directory().await.map_err(&io)
 }
 
-/// Renames `draft` to the manifest `name`, durably. After an error, a start may find the old manifest or the new one.
+/// Durably renames the temporary file `draft` to the manifest `name`. After an error, a start may find the old or new manifest.
 pub(crate) async fn commit<D: Disk>(disk: &D, draft: &str, name: &str) -> Result<(), Failure> {
     let io = Failure::of(disk, "replace", name);
     disk.rename(draft, name).await.map_err(&io)?;

@@ -30,7 +30,7 @@ pub struct Engine {
 #[derive(Clone, Copy, Debug)]
 pub struct InsertionPoint {
     position: usize,
-    /// The key's newest change, if it is live.
+    /// The key's newest change. `None` if the key is deleted or has never existed.
     previous: Option<ChangeId>,
     /// The engine's newest change when this insertion point was computed. Any later change makes the point stale.
     after: Option<ChangeId>,
@@ -156,7 +156,7 @@ impl Engine {
         self.replace(position, key, (!is_live).then_some(0), is_live.then_some(&[]));
     }
 
-    /// Inserts, replaces or (`None`) removes a record of the tables. Returns whether there was one.
+    /// Inserts, replaces or (`None`) removes a record of the unversioned tables. Returns whether `key` had a record before.
     fn set(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
         let (entry, position) = self.data.tables.find(key, ChangeId::MAX);
         let before = entry.filter(|entry| entry.is_live).map(|entry| entry.payload);

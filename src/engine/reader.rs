@@ -13,14 +13,14 @@ use crate::history::{Change, Changes, History, Replaced};
 use crate::index::{Count, Cursor, Found, Index, Keys};
 use crate::run::{Entry, Residence, RunCursor, descend};
 
-/// Approximate size of a table record without its key and value.
+/// Approximate overhead of a record in the unversioned tables (leases, users and so on), beyond its key and value.
 pub(crate) const RECORD_BYTES: u64 = 12;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
     /// Total size of the engine's files and of its data in memory. At least `bytes_in_use`.
     pub bytes: u64,
-    /// Bytes of the changes that no compaction has marked as dead, and of the records in the tables.
+    /// Bytes of the changes that no compaction has marked as dead, plus those of unversioned records such as leases and users.
     pub bytes_in_use: u64,
     /// The number of changes and table records that `bytes_in_use` counts.
     pub records: u64,
@@ -96,7 +96,7 @@ impl Reader {
         Keys::from(&self.keys, from, until)
     }
 
-    /// The keys before `end`, or all keys, in descending order.
+    /// Iterates backwards over the keys before `end` (`None`: all), each with its newest index entry up to the change `until`.
     pub fn keys_before(&self, end: Option<&[u8]>, until: ChangeId) -> Keys<'_> {
         Keys::before(&self.keys, end, until)
     }

@@ -138,7 +138,8 @@ fn copy_part(part: &Part, replacements: &Replacements, engine: &mut Engine) -> C
     Ok(())
 }
 
-/// Whether a peer's record `other` is a copy of the damaged record `index`. A damaged change id would have fetched a wrong one.
+/// Whether a peer's record `other` is a copy of the damaged history record `index`. `other` was fetched by the local record's
+/// change id, so it can be a different record if that id is damaged too.
 fn is_same(part: &Part, index: usize, other: &[u8]) -> bool {
     let (blob, records): (&Blob, _) = (&part.segment.blob, part.segment.records());
     let is_id_sound = part.segment.places_of_id(index).all(|it| blob.verified(it).is_ok());

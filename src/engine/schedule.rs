@@ -27,7 +27,7 @@ pub struct Wanted {
     pub checkpoint: bool,
     /// The revision up to which a compaction job may remove superseded changes.
     pub compacted: Option<u64>,
-    /// Whether merges and rewrites may begin. They need space on the disk.
+    /// Whether merges of runs and rewrites of history segments may begin. Both need free disk space.
     pub merges: bool,
 }
 

@@ -19,7 +19,7 @@ const GENERATION_SHIFT: u32 = 40;
 
 pub(crate) struct Staging<D: Disk> {
     pub(crate) disk: D,
-    /// The file number at which staged files begin. It is above those of the current store, so no file names collide.
+    /// The first file number of the new store that is being built. It is above those of the current store, so no names collide.
     pub(crate) first: u64,
 }
 
@@ -65,7 +65,8 @@ impl<D: Disk> Staging<D> {
 }
 
 impl<D: Disk> Incoming<D> {
-    /// Stages the data that `fill` puts into an empty engine. After an error the files are removed.
+    /// Builds a new store beside the current one, from the data that `fill` puts into an empty engine. After an error the new
+    /// files are removed.
     pub async fn build(
         disk: &D,
         fill: impl AsyncFnOnce(Engine) -> Result<Engine, Failure>,

@@ -24,7 +24,7 @@ const MAGIC: [u8; 8] = *b"urd-data";
 const HEAD_BYTES: usize = 32;
 /// The file kind of the manifest in a chunk's header. Data files have 0 to 2.
 const MANIFEST: u32 = 3;
-/// Size limit of a received manifest, which is held in memory. With one "is compacted" bit a change, eight billion changes fit.
+/// Size limit of a received manifest, which is held in memory. It has one bit per key change, so eight billion changes fit.
 const MANIFEST_BYTES_MAX: usize = 1 << 30;
 
 pub struct Export {
@@ -67,7 +67,7 @@ impl Export {
         Self { outputs, manifest, files: 0, ready, is_ended: false, data_bytes, sent: 0, total }
     }
 
-    /// Lowers the snapshot data in each exported chunk to `bytes`, rounded up to one or more whole pages.
+    /// Lowers the size limit of each exported chunk's payload to `bytes`, rounded up to one or more whole pages.
     pub fn in_chunks_of(self, bytes: usize) -> Self {
         let data_bytes = bytes.clamp(PAGE_BYTES, self.data_bytes).next_multiple_of(PAGE_BYTES);
         Self { data_bytes, ..self }

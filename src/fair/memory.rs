@@ -20,7 +20,7 @@ pub struct Memory {
     used: AtomicUsize,
     /// Bytes reserved for the decoded form of requests: the sum of all [`Decoded`] reservations.
     decoded: AtomicUsize,
-    /// The part of the used memory that is freed only when its calls end, such as the keys of a sorted range.
+    /// The bytes in `used` that gRPC calls hold until they end, such as the keys of a sorted range.
     in_calls: AtomicUsize,
     /// Number of large reads that are queued for CPU time, or for memory.
     waiting: AtomicUsize,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 /// The user and the connection to which the fair scheduler charges a large read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Share {
-    /// The user's name. `None` while authentication is disabled.
+    /// The name of the etcd user who sent the request. `None` while authentication is disabled.
     pub user: Option<Arc<str>>,
     /// The number of the connection on its shard. 0 for work without one.
     pub connection: u64,

@@ -26,7 +26,7 @@ pub struct Applied {
 }
 
 impl Applied {
-    /// The outcomes of all requests, by entry.
+    /// The outcomes of all requests that this pass has applied, grouped by raft entry.
     pub fn outcomes(&self) -> impl Iterator<Item = &Vec<Outcome>> + Clone {
         let own = self.outcomes.iter().map(|(_, outcomes)| outcomes);
         own.chain(&self.other_outcomes)

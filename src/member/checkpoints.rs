@@ -19,7 +19,7 @@ const CHECKPOINT_LOG_BYTES: usize = 24 << 20;
 /// due [`OBSOLETE_INTERVAL`] after the previous one.
 const OBSOLETE_BYTES: u64 = 1 << 20;
 const OBSOLETE_INTERVAL: Duration = Duration::from_secs(5);
-/// Proposals are throttled when the changes in memory would fill this many checkpoints.
+/// Proposals are throttled when the changes in memory exceed this multiple of the size that triggers a checkpoint.
 const CHECKPOINTS_IN_MEMORY: f64 = 2.5;
 /// Proposals are throttled when the LSM engine has more sorted runs than this, so that merges can catch up.
 const RUNS: f64 = 32.0;

@@ -22,7 +22,7 @@ pub(super) struct CommitNotices {
     held: BTreeMap<u64, Message>,
     /// Since when the oldest held commit notice waits to be sent.
     since: Option<Instant>,
-    /// Index of the newest entry that a follower forwarded. No commit notice is held back until its commit was sent.
+    /// Index of the newest entry that a follower forwarded. Commit notices go out without delay until one has covered this index.
     forwarded: Index,
     /// The highest commit index that was sent to any follower.
     sent: Index,
@@ -35,7 +35,7 @@ impl CommitNotices {
     }
 
     /// Holds back appends without entries, unless a follower waits for the commit of its proposal. Returns the messages to send
-    /// now, with any held append that must precede one.
+    /// now. A follower's held append is sent ahead of a `MsgReadIndexResp` or `MsgTimeoutNow` to that follower.
     pub(super) fn hold_back(&mut self, messages: Vec<Message>, now: Instant) -> Vec<Message> {
         let mut leaving = Vec::with_capacity(messages.len());
         for message in messages {

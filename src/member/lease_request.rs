@@ -12,5 +12,5 @@ pub enum LeaseRequest {
     Remaining(LeaseId),
 }
 
-/// The TTL or the remaining TTL in seconds. `None` if the lease does not exist.
+/// The lease's TTL in seconds: the full one for `Renew`, the remaining one for `Remaining`. `None` if the lease does not exist.
 pub type LeaseResponse = Result<Option<i64>, Unavailable>;

@@ -113,7 +113,7 @@ impl Leases {
         Some((ticket, responses.into_iter().flatten().collect()))
     }
 
-    /// Queues the lessor's next entry, if one is due. Returns whether the lessor has more timers to look at.
+    /// Queues a proposal with the expired leases and remaining TTLs that are due. True if the lessor has more timers to check.
     pub(super) fn propose(
         &mut self,
         world: &impl World,

@@ -205,7 +205,7 @@ impl Membership {
         }
         let until = world.now() + settings.election_timeout;
         change.refused = Some((driver.node().term(), until));
-        // Retry the membership change that the leader refused before all other queued ones: it has waited longest.
+        // Put the refused membership change at the front of the queue for its retry: it has waited longest.
         self.wanted.push_front(change);
     }
 
@@ -222,7 +222,7 @@ impl Membership {
         }
     }
 
-    /// Raises the cluster version if this member leads and all members have understood a higher one for a while.
+    /// On the leader, raises the cluster version once all members have supported a higher one for `settings.upgrade_after`.
     pub(super) fn raise_version(
         &mut self,
         now: Instant,
@@ -285,7 +285,8 @@ fn respond_to_change(world: &impl World, ticket: Ticket, outcome: ChangeResponse
     world.respond_to_peer(ticket, PeerResponse::ChangeMembers(outcome));
 }
 
-/// The members that this leader has no connection to, whose silence must not count as a slow disk. Empty on a follower.
+/// The members that this leader has no connection to. The detection of slow disks ignores their missing acknowledgements. Empty
+/// on a follower.
 pub(super) fn unconnected_followers(
     world: &impl World,
     settings: &Settings,

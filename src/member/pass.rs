@@ -38,7 +38,7 @@ impl Next {
 }
 
 impl<W: World> Member<W> {
-    /// Acts on all events since the last pass, and returns when the next pass is due.
+    /// Acts on all events since the last pass, and returns the time at which the next pass is due.
     ///
     /// # Errors
     /// The member has to end.

@@ -27,7 +27,7 @@ use crate::world::{Measurement, World};
 
 pub use crate::world::Prefetched;
 
-/// Bytes of pages that are prefetched for one request before it is applied.
+/// Limit of the bytes of the store that are prefetched for one request before it is applied.
 const PREFETCH_BYTES_PER_COMMAND: usize = 1 << 20;
 /// Most threads that prefetch the store's pages for one raft entry.
 const PARTS_MAX: usize = 16;
@@ -154,7 +154,7 @@ impl Prefetch {
     }
 }
 
-/// Entries that are prefetched, in the log's order, until they are applied.
+/// The unapplied raft entries for which a prefetch of the store's data has begun, in the log's order.
 #[derive(Debug, Default)]
 struct Entries {
     /// The entries whose prefetch has begun. Invariant: their indexes are consecutive.

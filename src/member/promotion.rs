@@ -19,7 +19,7 @@ use crate::settings::Settings;
 use crate::waiters::{MemberDriver, Owner, Part, Proposal};
 use crate::world::World;
 
-/// Time between two attempts to promote a learner, so that failing attempts do not fill the log.
+/// Time between two attempts to promote a learner, so that a failing promotion is not proposed again in every pass.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Paces the automatic promotion of learners.

@@ -74,7 +74,7 @@ impl Proposals {
         match writes {
             _ if self.queue.is_empty() => false,
             0 => true,
-            // If the local disk is stuck, exceed the limit by one write. The entry finds followers whose disks still work.
+            // If the local disk is stuck, allow one extra log write in flight: its entry shows which followers' disks still work.
             _ if is_disk_stuck => writes <= limits::LOG_WRITES_IN_FLIGHT,
             _ => {
                 writes < limits::LOG_WRITES_IN_FLIGHT

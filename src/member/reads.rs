@@ -53,7 +53,7 @@ impl Reads {
         }
     }
 
-    /// Sends the requests about leases to `leader`, which is another member.
+    /// Forwards the waiting lease requests, such as renewals, from this follower to `leader`.
     fn forward_leases(&mut self, world: &impl World, leader: MemberId, leases: &mut Leases) {
         let is_read = |reader: &Reader| matches!(reader.purpose, Purpose::Reads { .. });
         for Reader { purpose, .. } in self.0.extract_if(.., |reader| !is_read(reader)) {
@@ -109,7 +109,7 @@ pub(super) fn end_read(
     }
 }
 
-/// Responds to a peer that all its requests about leases have failed.
+/// Responds to a peer's batch of forwarded lease requests with the error `unavailable` for each request.
 fn refuse_peer(world: &impl World, ticket: Ticket, requests: usize, unavailable: Unavailable) {
     let responses = vec![Err(unavailable); requests];
     world.respond_to_peer(ticket, PeerResponse::Leases(responses));

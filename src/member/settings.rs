@@ -60,7 +60,7 @@ impl Default for Bounds {
     }
 }
 
-/// The quota of a member, which does not change while it runs.
+/// The settings of a member's storage quota. They do not change while the member runs.
 #[derive(Clone, Copy, Debug)]
 pub struct Quota {
     /// `--quota-backend-bytes`. Not positive: no quota.

@@ -18,7 +18,7 @@ pub struct SlowEntry {
 }
 
 impl SlowEntry {
-    /// Decodes request `position` of one shard's batch in the slow entry. Returns it with the times of the entry's stages.
+    /// Decodes request `position` of one shard's batch in this slow raft entry. Returns it with the entry's latency breakdown.
     #[must_use]
     pub fn request(&self, position: usize) -> Option<(Command, Stages)> {
         let batch = Batch::decode(self.entry.clone()).ok()?;
@@ -26,7 +26,7 @@ impl SlowEntry {
         Some((command.clone(), self.stages))
     }
 
-    /// A copy for one shard's slow-request warnings. `first` is the position of that shard's first request in the raft entry.
+    /// Copies this slow raft entry for one shard's warnings. `first` is the position of that shard's first request in the entry.
     pub(super) fn starting_at(&self, first: usize) -> Box<Self> {
         Box::new(Self { first, ..self.clone() })
     }

@@ -84,7 +84,7 @@ impl<D: Disk> Snapshots<D> {
                 driver.step(message)?;
             }
             world.spawn(async move {
-                // Delete the files before the transfer is reported as ended: the next snapshot uses the same file names.
+                // Delete the unwanted snapshot before its transfer is reported as ended: the next one uses the same file names.
                 incoming.discard().await;
                 Event::SnapshotDiscarded
             });

@@ -30,7 +30,7 @@ impl Timings {
 pub(super) struct Commit {
     /// Since when committed entries wait to be applied and published.
     since: Option<Instant>,
-    /// Time spent in blocking log writes while committed entries waited to be published. It is excluded from the commit metric.
+    /// Time spent in blocking log writes while committed entries waited to be published. It is subtracted from their wait.
     writing: Duration,
     /// The index of the last raft entry that was applied and made visible to readers.
     published: Index,
@@ -40,7 +40,7 @@ pub(super) struct Commit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Took {
     pub(super) duration: Duration,
-    /// Whether committed entries were published, so that the duration counts for the commit metric.
+    /// Whether the committed entries were published, so that their wait counts for `etcd_disk_backend_commit_duration_seconds`.
     pub(super) is_published: bool,
 }
 

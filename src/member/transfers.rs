@@ -47,7 +47,7 @@ impl Transfers {
         world.respond(shard, Response::LeaderMoved { key, outcome });
     }
 
-    /// Responds to the requests whose transfer has completed or timed out.
+    /// Responds to the `MoveLeader` requests whose transfer of leadership has completed or timed out.
     pub(super) fn respond(&mut self, world: &impl World, leader: Option<MemberId>) {
         if self.0.is_empty() {
             return;

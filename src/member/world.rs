@@ -95,7 +95,7 @@ pub enum Event<D: Disk> {
     JobDone(Box<urd_engine::Done>),
     /// A peer's snapshot was received. Its files are durable, but have not replaced the store's checkpoint yet.
     SnapshotArrived(Box<Arrived<D>>),
-    /// A snapshot has replaced the checkpoint.
+    /// A received snapshot has replaced the store's checkpoint, or its installation has failed with the given error.
     SnapshotInstalled(Result<Box<Installed>, String>),
     /// A snapshot that this member does not need was deleted.
     SnapshotDiscarded,
@@ -161,7 +161,7 @@ pub struct Connection {
     pub priority: u32,
 }
 
-/// Measurements for the metrics and the log. They have no influence on what the member does.
+/// Measurements for metrics and log messages. They have no influence on what the member does.
 pub enum Measurement<'a> {
     LogWrite {
         took: Duration,
@@ -174,7 +174,7 @@ pub enum Measurement<'a> {
         applied: &'a Applied,
         took: Duration,
     },
-    /// An entry that this member proposed was applied and published.
+    /// How long an entry that this member proposed took to be queued, written, replicated and applied.
     Stages {
         stages: Stages,
         requests: usize,

@@ -11,7 +11,7 @@ use super::page::Page;
 /// The value of a metric for one peer.
 enum Value<'a> {
     Number(u64),
-    /// A number whose series also has this member's id, in the label `Local`.
+    /// A metric's value whose series is labelled with this member's id (`Local`) in addition to the peer's.
     Between(u64),
     Pings(&'a Histogram<16>),
     Transfers(&'a Histogram<10>),

@@ -42,7 +42,7 @@ struct Checks {
 }
 
 impl Metrics {
-    /// Counts a health check: one of `/livez` or `/readyz`, or the whole of `/health`.
+    /// Counts the result of a single named check within `/livez` or `/readyz`, or of `/health` as a whole.
     pub fn health_checked(&self, endpoint: &'static str, check: &'static str, passes: bool) {
         self.server.checks.rcu(|checks| {
             let mut checks = BTreeMap::clone(checks);

@@ -86,7 +86,7 @@ impl Store {
         }
     }
 
-    /// Counts the operations and the changes of leases in applied entries.
+    /// Adds the applied entries' puts, deletions, transactions, ranges, lease grants and revocations to the metrics.
     pub(super) fn count(&self, applied: &Applied) {
         let counts = &self.counts;
         for change in applied.leases() {

@@ -13,7 +13,7 @@ use urd_store::mirror::Phase;
 
 /// Bytes that a request forwarded to etcd counts against the limit on forwarded bytes, besides its message.
 const FORWARDED_REQUEST_OVERHEAD_BYTES: usize = 4096;
-/// How long an error in copying from etcd is reported: longer than the pause before a retry (5 s) plus the retry itself (7 s).
+/// How long the migration's status shows an error in copying: longer than the pause before a retry (5 s) plus the retry (7 s).
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(15);
 
 /// A member's state of the migration from etcd. All shards share it.
@@ -36,7 +36,7 @@ pub struct Migration {
     is_aborted: watch::Sender<bool>,
 }
 
-/// Counts a request against the limit on bytes forwarded to etcd, until it is dropped.
+/// A guard that counts a request against the limit on bytes forwarded to etcd, until the guard is dropped.
 #[derive(Debug)]
 pub struct Waiting<'a> {
     all: &'a AtomicUsize,
@@ -116,7 +116,7 @@ impl Migration {
         self.failure.send_replace(Some((Instant::now(), text)));
     }
 
-    /// The error that has interrupted copying from etcd in the last seconds. Only the leader has one.
+    /// The last error in copying from etcd, unless it is older than `FAILURE_AGE_MAX`. Only the leader has one.
     pub fn recent_failure(&self) -> Option<String> {
         let (time, text) = self.failure.borrow().clone()?;
         (time.elapsed() < FAILURE_AGE_MAX).then_some(text)

@@ -13,7 +13,7 @@ use crate::rpc::Service;
 /// Pause after `accept` has failed.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Hands each connection to `take`. To stop, drop the task: that closes the listener as well.
+/// Passes each accepted connection to `take`. Dropping the future stops that, and closes the listener.
 pub async fn accept(listener: Listener, take: impl Fn(AcceptedTcpStream)) {
     loop {
         match listener.accept().await {

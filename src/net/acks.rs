@@ -17,7 +17,7 @@ pub(super) struct Acks {
 }
 
 impl Acks {
-    /// Records that the connection has sent all its frames, so that no acknowledgement is held back.
+    /// Records that the connection has sent all its frames, including any delayed HTTP/2 PING acknowledgement.
     pub(super) fn sent(&self) {
         self.since.set(None);
     }

@@ -70,7 +70,7 @@ pub async fn serve_encrypted<S: Service>(
     serve_open(stream, address, &listener, service, connections.open()).await;
 }
 
-/// Serves a connection whose handshake is over.
+/// Serves HTTP/2 or HTTP/1.1 on a connection that is unencrypted or has finished its TLS handshake.
 async fn serve_open<S: Service>(
     stream: Stream,
     address: Option<SocketAddr>,
@@ -159,7 +159,7 @@ async fn begins_tls(stream: &TcpStream) -> io::Result<bool> {
     }
 }
 
-/// Waits for the first bytes, which show the protocol.
+/// Waits for the client's first bytes, which show whether it speaks HTTP/2 or HTTP/1.1.
 async fn recognize(transport: &Transport, control: &Control) -> io::Result<Protocol> {
     poll_fn(|context| {
         control.register(context);

@@ -139,7 +139,7 @@ impl Connections {
         self.draining.get()
     }
 
-    /// Registers a connection until the returned value is dropped.
+    /// Adds a connection to the shard's registry for timeouts and shutdown, until the returned guard is dropped.
     pub(super) fn open(self: &Rc<Self>) -> Open {
         let is_first = self.controls.borrow().is_empty();
         if is_first {

@@ -109,7 +109,7 @@ impl Control {
         }
     }
 
-    /// Checks the timeout of the current phase. Closes the connection and returns true if it has passed.
+    /// Closes the connection and returns true if one of its timeouts has passed. Also requests a keepalive ping when due.
     pub(super) fn times_out(&self, options: &Options, tick: u64) -> bool {
         // Compare with `>` so that no timeout fires early: the wait may have begun at the very end of the tick `since`.
         let passed =

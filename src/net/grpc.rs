@@ -55,7 +55,7 @@ impl Assembler {
         Self { bytes_max, framed: Some(encoding), state: Assembled::Nothing }
     }
 
-    /// An assembler for a body that is the message itself.
+    /// Creates an assembler for the body of a plain HTTP request, which has no gRPC frame.
     pub(super) fn plain(bytes_max: usize) -> Self {
         Self { bytes_max, framed: None, state: Assembled::Nothing }
     }
@@ -154,7 +154,7 @@ impl Deframer {
         Self { bytes: BytesMut::new(), framed: Some(encoding) }
     }
 
-    /// Reads the body of a plain HTTP request, which has no gRPC frames.
+    /// Creates a deframer for the body of a plain HTTP request, which has no gRPC frames.
     pub(super) fn plain() -> Self {
         Self { bytes: BytesMut::new(), framed: None }
     }

@@ -13,7 +13,7 @@ use crate::rpc::{Code, Encoded, Status};
 /// other connections.
 const COMPRESS_BYTES_MAX: usize = 1 << 20;
 
-/// Compresses a message, unless it is empty or too large.
+/// Compresses a gRPC message, unless it is empty or larger than `COMPRESS_BYTES_MAX`.
 pub(super) fn compress(message: Encoded) -> Encoded {
     let bytes = message.payload();
     if bytes.is_empty() || bytes.len() > COMPRESS_BYTES_MAX {

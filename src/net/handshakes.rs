@@ -18,7 +18,7 @@ use urd_runtime as runtime;
 const SHORT: Duration = Duration::from_micros(50);
 /// Pause of all TLS handshakes after one has done costly cryptography. Any pause lets the executor serve other connections.
 const PAUSE: Duration = Duration::from_micros(10);
-/// Number of TLS handshakes that are woken after a pause. More than one, because some may have no data from their client yet.
+/// Number of throttled TLS handshakes that are woken at a time. More than one, as some may have no data from their client yet.
 const WOKEN: usize = 8;
 /// Most failed TLS handshakes that are logged in one second.
 const LOGGED_PER_SECOND: u32 = 10;
@@ -71,7 +71,7 @@ impl Handshakes {
         }
     }
 
-    /// Logs why a client was rejected, at most [`LOGGED_PER_SECOND`] times in each `second`.
+    /// Logs a failed TLS handshake, at most `LOGGED_PER_SECOND` times a second. `second` is the current time in whole seconds.
     pub(super) fn log(&self, address: Option<SocketAddr>, error: &io::Error, second: u64) {
         let remote = address.map(tracing::field::display);
         // Log only at debug level if the client just closed, as health checks and port scanners do, or during a shutdown.

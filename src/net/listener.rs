@@ -32,7 +32,7 @@ pub struct ListenerOptions {
     pub is_tls_optional: bool,
 }
 
-/// Pause after the process has run out of descriptors.
+/// Pause before `accept` is retried after the process has run out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Error)]

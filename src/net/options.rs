@@ -10,8 +10,7 @@ use crate::fair::{Level, Memory};
 /// Limits and timeouts from the configuration. [`Options::default`] has etcd's defaults.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The largest request message, without gRPC's frame head: `--max-request-bytes` and
-    /// [`limits::REQUEST_OVERHEAD_BYTES`].
+    /// The largest request message, without gRPC's frame head: `--max-request-bytes` plus [`limits::REQUEST_OVERHEAD_BYTES`].
     pub message_bytes_max: usize,
     /// `--max-concurrent-streams`, at most [`limits::STREAMS_PER_CONNECTION_MAX`].
     pub streams_max: u32,
@@ -28,7 +27,7 @@ pub struct Options {
     pub keepalive_min_time: Duration,
     /// How long a client may leave the socket's send buffer full.
     pub send_timeout: Duration,
-    /// How long the body of a request may take, if the client has set no deadline.
+    /// How long the body of a request may take to arrive, if the client has set no deadline.
     pub body_timeout: Duration,
     /// Calls that take longer are [reported](super::Connections::set_slow_calls) to the log of slow requests.
     pub slow_after: Duration,
@@ -137,12 +136,12 @@ pub(super) const UNREAD_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const UNREAD_BYTES_MIN: usize = 16 * 1024;
 /// Receive window of a stream. The largest request that etcd accepts by default fits in it.
 pub(super) const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-/// Receive window of a connection.
+/// The server's HTTP/2 flow-control window for receiving on a whole connection.
 pub(super) const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// Largest header list of a request, in bytes as HTTP/2 counts them. This is the limit of Go's gRPC, and so etcd's.
 pub(super) const HEADER_LIST_BYTES: u32 = 16 << 20;
 
-/// Frames without useful content that a client may send in one second.
+/// Most HTTP/2 frames without request data, such as SETTINGS, PRIORITY or empty DATA, that a client may send in one second.
 pub(super) const IDLE_FRAMES_PER_SECOND: u32 = 1000;
 /// The sustained rate of RST_STREAM frames that a client may send. Bursts may be larger.
 pub(super) const RESETS_PER_SECOND: u32 = 8192;

@@ -83,7 +83,8 @@ impl Transport {
         self.is_encrypted
     }
 
-    /// Resets the receive limit of a poll. Must be called at the start of each poll of the connection's task.
+    /// Resets how many bytes the connection's task may read before it yields. Must be called at the start of each poll of that
+    /// task.
     pub(super) fn begin_poll(&self) {
         let mut inner = self.inner.borrow_mut();
         inner.receive_left = POLL_RECEIVE_BYTES;

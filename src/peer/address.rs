@@ -16,7 +16,7 @@ pub struct Peer {
 /// An address at which a member accepts connections of other members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// The port or the unix socket.
+    /// The TCP host and port, or the unix socket, at which the peer listens.
     pub endpoint: Endpoint,
     /// Whether connections use TLS, as in `https` and `unixs` URLs.
     pub is_encrypted: bool,

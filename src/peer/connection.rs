@@ -54,7 +54,7 @@ pub(super) enum Broken {
 }
 
 impl Broken {
-    /// A frame that is not allowed at this point of the connection.
+    /// The error for a frame that the peer protocol does not allow in the connection's current state.
     pub(super) fn unexpected_frame() -> Self {
         Malformed::Body("an unexpected frame").into()
     }
@@ -119,7 +119,7 @@ impl Reader {
 }
 
 impl Writer {
-    /// Writes one frame, whose body `fill` appends. Returns the bytes of the whole frame.
+    /// Writes one frame, whose body `fill` appends. Returns the length of the whole frame.
     pub(super) async fn frame(
         &self,
         kind: Kind,

@@ -6,7 +6,7 @@ use urd_base::ids::MemberId;
 /// Why a member refused a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefusalReason {
-    /// The two releases have no common version, or the refused one does not understand the cluster version.
+    /// The two members' binaries support no common version, or the connecting binary is too old for the cluster version.
     Version,
     /// The refused member is of another cluster.
     Cluster,
@@ -23,7 +23,7 @@ pub enum RefusalReason {
     Stopping,
     /// The first frame of the refused connection was damaged or invalid.
     Malformed,
-    /// A reason that a later version has added. The text explains it.
+    /// The peer refused the connection for a reason that only a later release knows. `Refusal::text` explains it.
     Other,
 }
 
@@ -33,9 +33,9 @@ pub struct Refusal {
     /// The id of the member that the refused connection was meant for; 0 for any member.
     pub peer: MemberId,
     pub address: String,
-    /// The reason for the refusal, in a form that code can match.
+    /// Why the peer refused the connection, in a form that code can match.
     pub reason: RefusalReason,
-    /// The peer's explanation of the refusal, for logs and error messages.
+    /// The peer's explanation of why it refused the connection, for logs and error messages.
     pub text: String,
 }
 

@@ -178,14 +178,14 @@ const REASONS: [RefusalReason; 9] = [
     RefusalReason::Malformed,
 ];
 
-/// A refusal's body: the reason's number and its text.
+/// Appends the body of a REFUSAL frame, which rejects a peer's connection: the code of `reason`, and `text`.
 pub(super) fn put_refusal(out: &mut Vec<u8>, reason: RefusalReason, text: &str) {
     let number = REASONS.iter().position(|known| *known == reason).unwrap_or(0);
     out.put_u8(u8::try_from(number).unwrap_or(0));
     out.put_slice(text.as_bytes());
 }
 
-/// Reads the reason and the text of a refusal. A reason that a later version has added becomes `Other`.
+/// Reads from a REFUSAL frame why a peer rejected the connection. A reason that a later version has added becomes `Other`.
 pub(super) fn refusal(body: &[u8]) -> Result<(RefusalReason, String), Malformed> {
     let malformed = Malformed::Body("a refusal without a reason");
     let (number, text) = body.split_first().ok_or(malformed)?;
@@ -202,7 +202,7 @@ pub(super) struct Numbered {
 }
 
 impl Numbered {
-    /// Bytes before the body of a request or a response: its number and its kind.
+    /// Bytes before the body of a peer request or its response: the number that pairs the two, and one byte for `kind`.
     pub(super) const HEAD_BYTES: usize = 9;
 
     /// The body of a successful response, or the peer's error text.

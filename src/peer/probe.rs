@@ -25,7 +25,7 @@ pub enum Received {
     /// A frame with a peer's request or response: the number of its kind, and its undecoded body.
     Request(u8, Bytes),
     Ping(Bytes),
-    /// Any other valid frame. Holds the number of the frame's kind, or for a HELLO that of the connection's purpose.
+    /// A valid frame whose content is not kept. Holds the number of its kind, or for a HELLO that of the connection's purpose.
     Other(u8),
 }
 

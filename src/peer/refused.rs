@@ -36,7 +36,7 @@ impl Logged {
         has_space
     }
 
-    /// Forgets all errors, so that the next one is logged. Called when a connection works again.
+    /// Forgets which connection errors were logged, so that a repeated one is logged again. Called when a connection works again.
     pub(super) fn clear(&self) {
         self.texts.borrow_mut().clear();
     }
@@ -74,7 +74,7 @@ pub(super) fn explain_outgoing(error: &io::Error) -> Option<String> {
     Some(format!("{failure} ({remedy})"))
 }
 
-/// The cause and remedy of a TLS error on a connection from a client.
+/// The cause and remedy of a TLS error on an incoming connection to this member's peer address.
 pub(super) fn explain_incoming(error: &io::Error) -> Option<String> {
     let failure = Failure::of(error)?;
     let remedy = match &failure.0 {

@@ -32,7 +32,7 @@ pub(super) struct Remote {
     pub(super) outgoing_since: Cell<Option<Instant>>,
     /// When the current control connection from the peer was made.
     pub(super) incoming_since: Cell<Option<Instant>>,
-    /// The versions that the peer's release understands, as sent on its last connection.
+    /// The protocol versions that the peer's release understands, as sent on its last connection.
     pub(super) understood: Cell<Option<Range>>,
     pub(super) priority: Cell<u32>,
     /// The peer was removed. Its connections end when everything in the queues is written.
@@ -40,7 +40,7 @@ pub(super) struct Remote {
     /// Wakes the peer's incoming connections, so that they end if the peer was removed or its release is too old.
     left: Notify,
     pub(super) logged: Logged,
-    /// Random numbers for the jitter of retries.
+    /// Random numbers for the jitter of the pause before reconnecting to the peer.
     pub(super) random: RefCell<SplitMix64>,
 }
 

@@ -37,7 +37,7 @@ pub struct Options {
     pub priority: u32,
     /// This member takes no part in raft. It makes no connections for messages, so its peers count it as not connected.
     pub is_absent: bool,
-    /// Seed for the jitter of retries.
+    /// Seed for the jitter of the pauses between attempts to connect to a peer.
     pub seed: u64,
     /// Time between two pings on a connection.
     pub ping_interval: Duration,
@@ -92,7 +92,7 @@ pub trait Handler {
     /// Responds to a request. `from` is `None` if it comes from a process that is not a member. The future is dropped when
     /// the connection ends.
     fn request(&self, from: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture;
-    /// Receives a snapshot. `header` is for [`snapshot_message`](urd_member::raft::message::snapshot_message).
+    /// Receives a snapshot. `header` is the encoded raft message that announces it, and `reader` yields its chunks.
     fn snapshot(&self, from: MemberId, header: Bytes, reader: SnapshotReader);
     /// A peer refused a connection of this member.
     fn refused(&self, refusal: &Refusal);

@@ -69,7 +69,7 @@ impl SnapshotReader {
     /// The next chunk as it was sent, or `None` after the last one. Call it once the chunk before is processed.
     ///
     /// # Errors
-    /// The connection ended and the sender did not return, or the sender gave up or broke the protocol.
+    /// The connection ended and the sender did not reconnect, or the sender gave up or broke the protocol.
     pub async fn next(&mut self) -> Result<Option<Bytes>, SnapshotError> {
         while !self.is_complete {
             let (kind, body) = self.frame().await?;

@@ -115,7 +115,7 @@ pub(super) async fn send(
             Ok(Some(chunk)) => chunk,
             Ok(None) => break,
             Err(text) => {
-                // Report the failure, or the receiver would wait for another connection.
+                // Notify the receiver that reading the snapshot failed, or it would wait for the transfer to resume.
                 let failed = |out: &mut Vec<u8>| frame::put_outcome(out, &Err(text.clone()));
                 sender.write(Kind::Outcome, failed).await.ok();
                 return Err(SnapshotError::Source(text));

@@ -140,7 +140,7 @@ enum Resolved {
     Location(u64),
 }
 
-/// The tables of a profile. Samples refer to their entries by number. The ids of locations and functions begin at 1.
+/// The strings, functions and locations of a pprof profile, referred to by number. Ids of locations and functions begin at 1.
 #[derive(Default)]
 struct Tables {
     strings: HashMap<String, i64>,

@@ -19,10 +19,10 @@ use crate::rpc::Scope;
 /// Flags of `gateway start`.
 #[derive(Args)]
 pub struct GatewayOptions {
-    /// Address for clients.
+    /// Address on which the gateway listens for clients.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:23790")]
     listen_addr: String,
-    /// Members of the cluster, separated by commas.
+    /// Client addresses of the cluster's members, separated by commas.
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "127.0.0.1:2379")]
     endpoints: Vec<String>,
     /// How long an endpoint that cannot be reached is skipped.
@@ -61,7 +61,7 @@ struct DiscoveryOptions {
     /// Suffix of the SRV records' names, if the domain of --discovery-srv has several clusters.
     #[arg(long, value_name = "NAME", default_value = "")]
     discovery_srv_name: String,
-    /// Accept members without TLS.
+    /// Also use members found by --discovery-srv that have no TLS.
     #[arg(long, value_parser = values::boolean, default_missing_value = "true", num_args = 0..=1,
           require_equals = true, default_value = "false", action = ArgAction::Set)]
     insecure_discovery: bool,
@@ -94,13 +94,13 @@ impl DiscoveryOptions {
 /// Flags of `grpc-proxy start`.
 #[derive(Args)]
 pub struct GrpcOptions {
-    /// Address for clients.
+    /// Address on which the proxy listens for clients.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:23790")]
     listen_addr: String,
     /// Additional URL for metrics and health.
     #[arg(long, value_name = "URL", default_value = "")]
     metrics_addr: String,
-    /// Address of the proxy in the list of members. If empty, the list has the members.
+    /// Address of the proxy that MemberList returns to clients. If empty, MemberList returns the cluster's members.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:23790")]
     advertise_client_url: String,
     /// Prefix that the proxy adds to all keys of clients.
@@ -110,7 +110,7 @@ pub struct GrpcOptions {
     #[arg(long, value_parser = values::boolean, default_missing_value = "true", num_args = 0..=1,
           require_equals = true, default_value = "false", action = ArgAction::Set)]
     experimental_serializable_ordering: bool,
-    /// Prefix of the keys with which proxies register.
+    /// Key prefix under which proxies register their addresses in the cluster.
     #[arg(long, value_name = "PREFIX", default_value = "")]
     resolver_prefix: String,
     /// Seconds until the key of a stopped proxy under --resolver-prefix expires.
@@ -134,7 +134,7 @@ pub struct GrpcOptions {
 #[derive(Args)]
 #[command(next_help_heading = "Connections to the cluster")]
 struct ClusterOptions {
-    /// Members of the cluster, separated by commas.
+    /// Client addresses of the cluster's members, separated by commas.
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "127.0.0.1:2379")]
     endpoints: Vec<String>,
     /// How often the proxy asks for the members, whose client URLs it then uses too (0: never).
@@ -142,7 +142,7 @@ struct ClusterOptions {
     endpoints_auto_sync_interval: Duration,
     #[command(flatten)]
     discovery: DiscoveryOptions,
-    /// Client certificate of the proxy. It must not have a common name.
+    /// Certificate that the proxy presents to the members. It must not have a common name.
     #[arg(long, value_name = "FILE")]
     cert: Option<PathBuf>,
     /// Key of --cert.
@@ -155,10 +155,10 @@ struct ClusterOptions {
     #[arg(long, value_parser = values::boolean, default_missing_value = "true", num_args = 0..=1,
           require_equals = true, default_value = "false", action = ArgAction::Set)]
     insecure_skip_tls_verify: bool,
-    /// Size of the largest request that is passed on.
+    /// Size of the largest request that the proxy forwards to the cluster.
     #[arg(long, value_name = "BYTES", default_value_t = 1_572_864)]
     max_send_bytes: usize,
-    /// Size of the largest response that is passed on.
+    /// Size of the largest response that the proxy accepts from the cluster.
     #[arg(long, value_name = "BYTES", default_value_t = 2_147_483_647)]
     max_recv_bytes: usize,
 }
@@ -167,7 +167,7 @@ struct ClusterOptions {
 #[derive(Args)]
 #[command(next_help_heading = "TLS for clients")]
 struct TlsOptions {
-    /// Certificate of the proxy.
+    /// Certificate that the proxy presents to clients.
     #[arg(long, value_name = "FILE")]
     cert_file: Option<PathBuf>,
     /// Key of --cert-file.
@@ -179,20 +179,20 @@ struct TlsOptions {
     /// Revoked certificates of clients.
     #[arg(long, value_name = "FILE")]
     client_crl_file: Option<PathBuf>,
-    /// Cipher suites of TLS 1.2, separated by commas.
+    /// Cipher suites of TLS 1.2 that clients may use, separated by commas.
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     listen_cipher_suites: Vec<String>,
-    /// The oldest version that is accepted: TLS1.2 or TLS1.3.
+    /// The oldest TLS version that clients may use: TLS1.2 or TLS1.3.
     #[arg(long, value_name = "VERSION", value_parser = Version::parse, default_value = "TLS1.2")]
     tls_min_version: Version,
-    /// The newest version that is accepted. If empty: TLS1.3.
+    /// The newest TLS version that clients may use. If empty: TLS1.3.
     #[arg(long, value_name = "VERSION", default_value = "")]
     tls_max_version: String,
-    /// Create a certificate if there is no --cert-file.
+    /// Serve clients with a self-signed certificate if there is no --cert-file.
     #[arg(long, value_parser = values::boolean, default_missing_value = "true", num_args = 0..=1,
           require_equals = true, default_value = "false", action = ArgAction::Set)]
     auto_tls: bool,
-    /// Validity of a created certificate in years.
+    /// Validity of the certificate that --auto-tls creates, in years.
     #[arg(long, value_name = "YEARS", default_value_t = 1)]
     self_signed_cert_validity: u32,
     /// Directory for the certificate that --auto-tls creates.
@@ -210,7 +210,7 @@ struct ConnectionOptions {
     /// Silence after which the proxy pings a client (0: never).
     #[arg(long, value_name = "DURATION", value_parser = values::duration, default_value = "2h0m0s")]
     grpc_keepalive_interval: Duration,
-    /// Time for the response to a ping (0: no limit).
+    /// How long the proxy waits for a client's response to a ping (0: no limit).
     #[arg(long, value_name = "DURATION", value_parser = values::duration, default_value = "20s")]
     grpc_keepalive_timeout: Duration,
     /// Concurrent streams of one connection, at most 16384.
@@ -222,28 +222,28 @@ struct ConnectionOptions {
 #[derive(Args)]
 #[command(next_help_heading = "Flags of etcd that have no effect (the proxy logs a warning)")]
 pub(super) struct IdleOptions {
-    /// The proxy pings the cluster after 6 s of silence.
+    /// Ignored: the proxy pings the cluster after 6 s of silence.
     #[arg(long, value_name = "DURATION")]
     dial_keepalive_time: Option<String>,
-    /// The proxy always waits 3 s for the cluster's response to a ping.
+    /// Ignored: the proxy always waits 3 s for the cluster's response to a ping.
     #[arg(long, value_name = "DURATION")]
     dial_keepalive_timeout: Option<String>,
-    /// The proxy pings the cluster after 6 s of silence, with any value of this flag.
+    /// Ignored: the proxy pings the cluster after 6 s of silence.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     permit_without_stream: Option<String>,
-    /// Only members serve profiles.
+    /// Ignored: only members serve profiles.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     enable_pprof: Option<String>,
-    /// All linearizable reads go to the cluster.
+    /// Ignored: the proxy forwards all linearizable reads to the cluster.
     #[arg(long, value_name = "PREFIX")]
     experimental_leasing_prefix: Option<String>,
-    /// Requests are not logged.
+    /// Ignored: the proxy does not log requests.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     experimental_enable_grpc_logging: Option<String>,
 }
 
 impl IdleOptions {
-    /// A warning for each flag with a value that would have an effect in etcd.
+    /// A warning for each flag that this proxy ignores, if its value would have an effect in etcd's proxy.
     pub(super) fn warnings(&self) -> Vec<String> {
         let given = [
             ("dial-keepalive-time", &self.dial_keepalive_time),

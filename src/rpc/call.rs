@@ -25,7 +25,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// A copy without the certificate's common name, so that the certificate does not authenticate calls through a gateway.
+    /// Copies this `Client` without its certificate's common name, which must not authenticate calls through a gateway.
     pub(crate) fn without_common_name(self: &Rc<Self>) -> Rc<Self> {
         match self.common_name {
             Some(_) => Rc::new(Self { common_name: None, ..**self }),

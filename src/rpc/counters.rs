@@ -100,7 +100,7 @@ pub struct MethodCounters {
     pub sent: Count,
     /// Calls that have ended, by status code.
     pub handled: [Count; CODES],
-    /// Handling times of all calls.
+    /// Handling times of one gRPC method's calls, successful or not.
     pub took: Histogram<{ BOUNDS.len() }>,
     /// Handling times of failed calls (index 0) and of successful ones (index 1).
     pub requests: [Histogram<{ REQUEST_BOUNDS.len() }>; 2],
@@ -111,7 +111,7 @@ pub struct MethodCounters {
 pub struct Calls {
     methods: [MethodCounters; Method::ALL.len()],
     pub clients: [Client; CLIENTS_MAX],
-    /// Calls of clients whose version has no separate counters.
+    /// Counts the calls of clients whose API version is not among the `CLIENTS_MAX` versions that have separate counters.
     pub other_clients: Client,
 }
 

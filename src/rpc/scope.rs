@@ -21,7 +21,7 @@ impl Scope {
         matches!(self, Self::Clients | Self::Grpc)
     }
 
-    /// Whether the JSON gateway is served, if it is enabled.
+    /// Whether listeners of this scope serve the JSON gateway, provided that the gateway is enabled.
     pub fn has_gateway(self) -> bool {
         matches!(self, Self::Clients | Self::Http)
     }

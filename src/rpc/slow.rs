@@ -21,7 +21,7 @@ use urd_store::command::Command;
 
 use super::method::{Method, Streaming};
 
-/// Most warnings of each kind in a second. Further ones are only counted, and the next warning reports that count.
+/// Limit of warnings per second, for slow applies and for slow calls each. The next warning reports how many were left out.
 const LINES_PER_SECOND: u64 = 10;
 
 /// The thresholds and rate limits of the warnings about slow requests.
@@ -40,7 +40,7 @@ impl SlowLog {
         Self { apply, request, applies: Budget::new(), requests: Budget::new() }
     }
 
-    /// Warns that a command or a read took long to apply. `prefix` is the log field of that name in etcd: empty for commands.
+    /// Warns that a write or a read took long to apply. `prefix` is the log field of that name in etcd: empty for writes.
     pub fn warn_of_apply(&self, took: Duration, prefix: &str, details: impl FnOnce() -> Details) {
         let Some(left_out) = self.applies.take() else { return };
         let Details { content, requests, response_bytes, response_count, .. } = details();
@@ -217,7 +217,7 @@ impl SlowCalls {
         if call.method.streaming() != Streaming::Unary {
             return;
         }
-        // Microseconds are precise enough for the log.
+        // Round the call's duration to microseconds, which are precise enough for the warning.
         let took = Duration::from_micros((call.took.as_nanos() as u64 + 500) / 1000);
         let call = SlowCall { took, ..call };
         if self.has_details.get() {

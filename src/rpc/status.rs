@@ -12,13 +12,13 @@ pub enum Code {
     Cancelled = 1,
     /// No other code fits.
     Unknown = 2,
-    /// The request is invalid in any state.
+    /// The request is invalid, whatever state the cluster is in.
     InvalidArgument = 3,
     DeadlineExceeded = 4,
     NotFound = 5,
     PermissionDenied = 7,
     ResourceExhausted = 8,
-    /// The request is valid, but not in the current state.
+    /// The request is well-formed, but the cluster's current state does not allow it.
     FailedPrecondition = 9,
     /// An argument is outside of the valid range, for example a compacted revision.
     OutOfRange = 11,

@@ -17,7 +17,7 @@ use super::timer::{EPOLL, Entered, Timers};
 const SHARD_BUFFER_BYTES: usize = 10 << 20;
 const OTHER_BUFFER_BYTES: usize = 64 << 10;
 
-/// The kernel frees the locked memory of closed rings with a delay. A new executor waits this long for it.
+/// The kernel frees the locked memory of closed io_uring rings with a delay. A new executor waits up to this long for it.
 const RING_PATIENCE: Duration = Duration::from_secs(1);
 const RING_RETRY: Duration = Duration::from_millis(20);
 

@@ -240,7 +240,7 @@ impl TcpListener {
     }
 }
 
-/// A connection that can still move to another executor of the same kind.
+/// An accepted connection that is not bound to an executor yet. It can move to any with the same backend (io_uring or epoll).
 #[derive(Debug)]
 pub struct AcceptedTcpStream(Accepted);
 

@@ -18,12 +18,12 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// The counters of all threads together. `None` if the kernel refuses the call.
+    /// The major page faults and disk reads of the whole process. `None` if `getrusage` fails.
     pub fn of_process() -> Option<Self> {
         Self::of(libc::RUSAGE_SELF)
     }
 
-    /// The counters of the calling thread. `None` if the kernel refuses the call.
+    /// The major page faults and disk reads of the calling thread. `None` if `getrusage` fails.
     pub fn of_thread() -> Option<Self> {
         Self::of(libc::RUSAGE_THREAD)
     }

@@ -53,18 +53,18 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Creates the directory if necessary, and locks it. Does not create `member`.
+    /// Creates the data directory if necessary, and locks it. Does not create its subdirectory `member`.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         make_private(path)?;
         Self::locked(path, false)
     }
 
-    /// Takes shared locks on an existing data directory of any layout. They keep out servers, not readers. Writes nothing.
+    /// Takes shared locks on an existing data directory of this or an earlier release, to keep out servers. Writes nothing.
     pub fn open_read_only(path: &Path) -> Result<Self, DataDirError> {
         Self::existing(path, true)
     }
 
-    /// Takes exclusive locks on an existing data directory of any layout, for a tool that changes its files.
+    /// Takes exclusive locks on an existing data directory of this or an earlier release, for a tool that changes its files.
     pub fn open_existing(path: &Path) -> Result<Self, DataDirError> {
         Self::existing(path, false)
     }

@@ -70,12 +70,12 @@ pub struct Measure {
 }
 
 impl Measure {
-    /// Begins to divide the changes of `view` into blocks of about `block_bytes`.
+    /// Begins to divide the history of `view` into blocks of about `block_bytes`, for an export to etcd's format.
     pub fn new(view: View, block_bytes: u64) -> Self {
         Self { view, block_bytes, next: Default::default(), blocks: Vec::new() }
     }
 
-    /// Measures about `records` more changes for an export to etcd's format. Returns the export's blocks after the last change.
+    /// Measures about `records` more changes for an export to etcd's format. Returns all blocks once every change is measured.
     pub fn step(&mut self, mut records: usize) -> Option<Vec<Block>> {
         for change in self.view.snapshot().changes(self.next) {
             if records == 0 {

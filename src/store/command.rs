@@ -163,7 +163,8 @@ pub fn raised_version(entry: &Bytes) -> Option<Version> {
 /// get the same result: alarms block no v2 request, and a transaction may compare any number of keys.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct FromEtcd {
-    /// How much etcd raises its v2 index for this entry, at most 2. etcd keeps its members in the v2 store.
+    /// How much etcd raises its v2 index for the translated entry's change of members or of the cluster version; at most 2. etcd
+    /// keeps both in its v2 store.
     #[prost(uint32, tag = "1")]
     pub v2_changes: u32,
 }
@@ -196,7 +197,7 @@ pub struct MemberAdd {
 /// The remaining TTLs of leases, for the next leader. 0 means all of the TTL.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseCheckpoints {
-    /// The leader's applied index when it read the TTLs. A lease that was granted later under the same id is left unchanged.
+    /// The leader's applied index when it read the leases' remaining TTLs. A lease granted later under the same id is unchanged.
     #[prost(uint64, tag = "1")]
     pub as_of: u64,
     #[prost(message, repeated, tag = "2")]
@@ -206,7 +207,7 @@ pub struct LeaseCheckpoints {
 /// A request to revoke the leases that the leader found expired. Leases that no longer exist are ignored.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseExpiry {
-    /// The last entry that the leader had applied when it found the leases expired. A lease that was granted later stays.
+    /// The leader's applied index when it found `leases` expired. A lease granted later under the same id is not revoked.
     #[prost(uint64, tag = "1")]
     pub as_of: u64,
     #[prost(int64, repeated, tag = "2")]

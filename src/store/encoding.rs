@@ -93,7 +93,7 @@ impl<'a> KeyValueFields<'a> {
         delimited(self.live.key.len()) + delimited(self.value_bytes) + numbers.sum::<usize>()
     }
 
-    /// Size of the message as a field of a `RangeResponse`.
+    /// Encoded size of this `KeyValue` in `RangeResponse.kvs`, with its tag and length.
     pub(super) fn field_len(&self) -> usize {
         field_bytes(self.encoded_len())
     }
@@ -148,7 +148,7 @@ impl<'a> KeyValueFields<'a> {
         self.encode_tail(out);
     }
 
-    /// Tags and values of the integer fields, in field order. The last one, the lease, is encoded after the value.
+    /// Protobuf tags and values of the integer fields of `KeyValue`, in field order. The last, `lease`, is encoded after `value`.
     fn numbers(&self) -> [(u8, i64); 4] {
         let record = &self.live.record;
         [

@@ -11,8 +11,8 @@ use super::work::{CHECK, COMPARED_KEY, DELETED_KEY, OPERATION};
 const OPEN_ENDED: usize = usize::MAX / 2;
 
 impl Batch {
-    /// The most work that applying the entry may take, whatever the store contains. Half of `usize::MAX` if there is no such
-    /// bound.
+    /// The most work that applying this batch may take, whatever the store contains, in units of about one copied byte. Half of
+    /// `usize::MAX` if there is no such bound.
     pub fn work_max(&self) -> usize {
         sum(self.commands().iter().map(of_command))
     }

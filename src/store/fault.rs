@@ -16,7 +16,7 @@ impl Fault {
         Self { text: text.to_owned(), is_newer: false }
     }
 
-    /// A fault of valid data that this release is too old to read.
+    /// The error for undamaged data that a newer release wrote, and that this release cannot read.
     pub(super) fn newer(text: &str) -> Self {
         Self { text: format!("{text}: {NEWER}"), is_newer: true }
     }

@@ -130,7 +130,7 @@ impl HashScan {
     fn find_kept(&mut self, view: &View, budget: &mut usize) -> Option<Revision> {
         let compacted = self.compacted;
         if compacted < Revision(0) || self.revision < Revision(0) {
-            // Nothing is compacted, or the requested revision is negative: the hash includes no compacted revision anyway.
+            // Skip the search for a live key: with nothing compacted or a negative revision, HashKV hashes no compacted version.
             return Some(compacted);
         }
         let mut kept = compacted;

@@ -46,9 +46,9 @@ pub struct Position {
 /// Why a store cannot be built from imported data.
 #[derive(Debug)]
 pub enum Refused<E> {
-    /// The source cannot be read, or the files cannot be written.
+    /// The data to import cannot be read, or the new store's files cannot be written.
     Other(E),
-    /// A change of a key is out of order, has an empty key, or has a number out of range.
+    /// An imported change is out of order, has an empty key, or has a revision or version out of range.
     Change {
         /// The main revision and the sub-revision of the invalid change.
         revision: (i64, i64),

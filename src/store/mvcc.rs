@@ -60,7 +60,7 @@ impl<'a> Writer<'a> {
         self.engine
     }
 
-    /// The engine, for writing lease records. Users' keys must be changed through the writer.
+    /// The engine, for writing lease records. Clients' keys must be changed only through `Writer`'s other methods.
     pub(super) fn engine_mut(&mut self) -> &mut Engine {
         self.engine
     }
@@ -206,7 +206,8 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Appends a version or a deletion to the engine, without attaching the key to a lease or detaching it. `head` is a buffer.
+/// Appends a key's version or deletion to the engine, without attaching the key to a lease or detaching it. `head` is scratch
+/// space for encoding the version's metadata.
 #[inline]
 pub(super) fn append(
     engine: &mut Engine,

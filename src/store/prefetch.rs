@@ -36,7 +36,7 @@ pub struct LookUp {
 }
 
 impl LookUp {
-    /// Looks up the keys that the range `commands` of `batch` puts. May stop early: the result's `commands` is the part covered.
+    /// Looks up the keys that `batch` puts at the positions `commands`. May stop early: the result has the positions covered.
     pub(super) fn of(
         reader: &Reader,
         batch: &Batch,
@@ -72,7 +72,7 @@ fn put_keys(commands: &[Command]) -> impl Iterator<Item = &[u8]> {
 }
 
 impl View {
-    /// Looks up the newest version of each key that is put by the range `commands` of `batch`.
+    /// Looks up the newest version of each key that `batch` puts in its commands at the positions `commands`.
     pub fn look_up(
         &self,
         batch: &Batch,
@@ -127,7 +127,7 @@ impl Prefetch<'_> {
                     self.revocation(LeaseId(id));
                 }
             }
-            // Nothing to prefetch: the tables of members, users and roles are small, and read often enough to stay in memory.
+            // No prefetch for administrative commands: their tables (members, users, roles) are small, and stay in memory.
             Command::Compaction(_)
             | Command::Alarm(_)
             | Command::MemberAdd(_)

@@ -132,7 +132,7 @@ impl Sink for Length {
     fn push(&mut self, live: &Live<'_>, shape: Shape) -> usize {
         let bytes = KeyValueFields::of(live, shape).field_len();
         self.0 += bytes as u64;
-        // A large value uses little of this step's byte budget, because only its length is read.
+        // Cap the charge to the scan step's byte budget: measuring a response's size reads only the lengths of values.
         bytes.min(MEASURED_BYTES_MAX)
     }
 }

@@ -22,7 +22,7 @@ use super::mvcc::Scratch;
 use super::v2;
 use super::view::{Compaction, Parts, State, View};
 
-/// The replicated state, with its only writer.
+/// The state machine that applies raft entries. Only its owner writes; other threads read its published views.
 #[derive(Debug, Default)]
 pub struct Store {
     pub(super) engine: Engine,

@@ -5,7 +5,7 @@ use urd_base::ids::{LeaseId, MemberId};
 use super::keys;
 use super::view::View;
 
-/// A table of the store, as a bucket of etcd.
+/// A table of the store that can be read with the keys and order of a bbolt bucket, for copies in etcd's format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Table {
     /// etcd's bucket `lease`. Its keys are ids as unsigned big-endian numbers; [`lease`](super::lease) describes the records.

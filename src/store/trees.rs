@@ -81,8 +81,8 @@ impl FromTree {
         let meta = meta.ok_or_else(|| {
             tree.invalid("the store's numbers do not match the meta page".to_owned())
         })?;
-        // The conversion drops the key versions that an interrupted compaction has left, except during a migration from etcd,
-        // which expects to find all versions that it has copied.
+        // Converting the B+tree to engine files drops the key versions that an interrupted compaction has left, except during a
+        // migration from etcd, which expects to find all versions that it has copied.
         let is_migrating =
             tree.records(MIRROR_KEY).next().is_some_and(|(key, _)| key == MIRROR_KEY);
         let has_gaps = meta.finished_compaction != meta.compacted && !is_migrating;

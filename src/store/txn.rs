@@ -122,7 +122,8 @@ impl Progress {
         Poll::Ready(Ok(TxnResponse { header: header(writer.revision()), ..response }))
     }
 
-    /// Evaluates the compares and checks the chosen branch, for the transaction that is nested `depth` deep.
+    /// Evaluates the compares of the transaction nested `depth` deep, and checks that no operation of its chosen branch will
+    /// fail.
     fn choose(
         &mut self,
         before: &Before<'_>,

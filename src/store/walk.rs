@@ -60,7 +60,7 @@ pub(super) struct Walk {
     direction: Direction,
     /// The part of the range that the walk has yet to visit.
     rest: Bounds,
-    /// Whether the visitor reads the values. It only decides what is prefetched.
+    /// Whether the walk's callback reads the keys' values. This flag only affects prefetching.
     pub(super) reads_values: bool,
     done: bool,
 }

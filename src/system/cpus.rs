@@ -14,8 +14,8 @@ use crate::config::{Config, ListenUrl};
 #[error("{0}")]
 pub struct CpuError(String);
 
-/// The CPUs of a member's shards, the log shard's first. There is a shard for each CPU, unless `--shards` or
-/// `--cpus` differ, or the cgroup's limits are too low.
+/// The CPU of each shard, starting with the log shard. By default each allowed CPU gets a shard; there are fewer shards if the
+/// cgroup's limits are too low. `--shards` overrides the number of shards, and `--cpus` the CPUs.
 pub fn of(config: &Config) -> Result<Vec<usize>, CpuError> {
     let allowed = allowed()?;
     let places: Vec<_> = config.listen_client_urls.iter().map(ListenUrl::address).collect();

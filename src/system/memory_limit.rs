@@ -44,7 +44,7 @@ fn smallest(groups: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u64>
             files.extend(names.iter().map(|name| Path::new(root).join(group).join(name)));
         }
     }
-    // A cgroup without a limit has either `max`, which does not parse and is skipped, or a huge number.
+    // The limit file of an unlimited cgroup contains either `max`, which does not parse and is skipped, or a huge number.
     files.iter().filter_map(|file| read(file)?.trim().parse().ok()).min()
 }
 

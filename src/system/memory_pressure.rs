@@ -57,7 +57,7 @@ impl Look {
         Some(Self { at, faults, reads, misses, revision: revision.0.cast_unsigned() })
     }
 
-    /// The time since `earlier`, and how much the counters have grown.
+    /// The time, page faults, disk reads and revisions between the sample `earlier` and this one.
     fn since(self, earlier: Self) -> Growth {
         Growth {
             time: self.at.saturating_duration_since(earlier.at),
@@ -89,9 +89,9 @@ struct Pressure {
     looked: Option<Instant>,
     /// The counters of page faults and disk reads at the start of the current one-second measuring window.
     window: Option<Look>,
-    /// The last sample of the counters that showed a disk read; `None` without memory pressure.
+    /// The last sample of the kernel's I/O counters that showed a disk read; `None` without memory pressure.
     read: Option<Look>,
-    /// The last sample of the counters that showed frequent disk reads; `None` if prefetching is off.
+    /// The last sample of the kernel's I/O counters that showed frequent disk reads; `None` if prefetching is off.
     read_often: Option<Look>,
 }
 
@@ -137,7 +137,7 @@ pub struct Prefetcher {
 }
 
 impl Prefetcher {
-    /// Creates the thread pools for prefetching and for reads. `cpus` has the CPU of each shard, the log shard's first.
+    /// Creates the thread pools for prefetching and for clients' reads. `cpus` has the CPU of each shard, the log shard's first.
     pub fn new(cpus: &[usize]) -> Self {
         let others = &cpus[usize::from(limits::is_log_shard_dedicated(cpus.len()))..];
         Self {
@@ -173,7 +173,7 @@ impl Prefetcher {
         self.pressure.get().is_worth_prefetching()
     }
 
-    /// Samples the kernel's counters if that is due. `revision` is the store's. Returns whether memory pressure began or ended.
+    /// Samples page faults and disk reads, if due. `revision` is the store's. Returns whether memory pressure began or ended.
     pub fn look(&self, now: Instant, revision: Revision) -> bool {
         let mut pressure = self.pressure.get();
         if !pressure.is_due(now) {

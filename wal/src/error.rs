@@ -20,7 +20,7 @@ pub struct Damage {
     pub expected: String,
 }
 
-/// The log ends before a position that its owner has recorded as durable: acknowledged writes are lost.
+/// The log ends before a position that the member has recorded as durable: acknowledged writes are lost.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{file} was durable up to offset {}, but the log ends before that, at {found} after entry {last}",
@@ -98,7 +98,8 @@ impl WriteError {
         }
     }
 
-    /// Converts the failed write to a plain I/O error. For `Log::open`, where no append is at stake, so the process need not end.
+    /// Converts the failed write to a plain I/O error, for `Log::open`. No entry is being appended then, so the process can go
+    /// on.
     pub(crate) fn into_source(self) -> io::Error {
         match self {
             WriteError::Io { source, .. } => source,

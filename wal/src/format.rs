@@ -227,7 +227,7 @@ impl SegmentHeader {
             return fault(segment_header::MAGIC, format!("\"{}\"", magic.escape_ascii()), expected);
         }
         let version = word(segment_header::VERSION);
-        // A higher version may be mere damage. It is if the header's checksum matches with this release's `VERSION` substituted.
+        // If the header's checksum matches with `VERSION` substituted, a higher version number is damage, not a newer format.
         let mut repaired = *record;
         put(&mut repaired, segment_header::VERSION, &VERSION.to_le_bytes());
         let (covered, _) = repaired.split_at(segment_header::CRC);
@@ -293,7 +293,7 @@ pub(crate) struct Stamp {
     pub(crate) salt: u32,
 }
 
-/// A frame with a valid checksum. Whether it belongs in its place is not checked yet.
+/// A frame with a valid checksum. Its segment id, index and link to the previous frame are not checked yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Frame<'a> {
     pub(crate) crc: u32,

@@ -93,7 +93,7 @@ struct Files<F> {
     /// Trimmed segments that are yet to be recycled or removed.
     retired: Vec<Retired>,
     close: Vec<Rc<F>>,
-    /// Whether a [`Prepare`] is running.
+    /// Whether a [`Prepare`], the job that creates and recycles log segments, is running.
     preparing: bool,
     /// Whether the last job that creates and recycles segments has failed. Any error of it counts as a full disk.
     full: bool,
@@ -234,8 +234,9 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Makes the first segment after the log is opened. It is small: it is filled quickly, and a process that keeps crashing does
-    /// not fill the disk with segments. On a full disk it is smaller still, so that a member can at least start and vote.
+    /// Makes the first segment after the log is opened. It is small, so that zeroing it is quick, and a process that keeps
+    /// crashing does not fill the disk with segments. On a full disk it is smaller still, so that a member can at least start and
+    /// vote.
     async fn make_first(&mut self) -> Result<Ready<D::File>, OpenError> {
         let bytes = options::OPENING_BYTES.min(self.options.segment_bytes);
         let header = SegmentHeader { bytes, ..self.next_header() };

@@ -153,7 +153,7 @@ pub(crate) enum Verdict {
 
 type Set<T> = &'static [T];
 
-/// A row of the decision table: the cases it covers, the verdict, and why it is right.
+/// A rule for whether the log continues, ends or is damaged after a segment's last valid write, with the reason for the rule.
 pub(crate) struct Row {
     pub(crate) place: Set<RunEnd>,
     pub(crate) next: Set<Next>,
@@ -164,7 +164,8 @@ pub(crate) struct Row {
 
 /// The kinds of bytes that a crash can leave after the last valid write.
 const EXPLICABLE: Set<RunEnd> = &[RunEnd::Blank, RunEnd::Leftover, RunEnd::Torn];
-/// Recovery's decision table. Exactly one row covers each case, which a test checks.
+/// Decides whether the log continues, ends or is damaged after a segment's last valid write. A test checks that exactly one row
+/// covers each `Case`.
 pub(crate) const TABLE: &[Row] = &[
     Row {
         place: &[RunEnd::Contradiction],
@@ -224,7 +225,7 @@ pub(crate) const TABLE: &[Row] = &[
     },
 ];
 
-/// The input of recovery's decision table.
+/// Recovery's findings after a segment's last valid write, from which `TABLE` decides whether the log continues there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Case {
     pub(crate) place: RunEnd,

@@ -17,10 +17,10 @@ pub use crate::segment::segment_name as file_name;
 /// The entries from an unbroken sequence of valid writes in a damaged log. The log once had these entries, in this order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fragment {
-    /// The log index just before this fragment's first entry.
+    /// The log index just before the first of these recovered entries.
     pub base: u64,
     pub entries: Vec<Vec<u8>>,
-    /// The last hard state in the fragment's writes.
+    /// The last raft hard state in this unbroken sequence of recovered log writes.
     pub hard_state: Option<Vec<u8>>,
 }
 

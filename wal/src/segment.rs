@@ -102,7 +102,7 @@ pub(crate) async fn make<D: Disk>(
     let segment = segment_name(header.id);
     let begun = begin(disk, &name, &segment, header).await;
     if begun.is_err() {
-        // Remove the files of a failed attempt, or retries with new ids would fill the disk. `Log::open` removes any that stay.
+        // Remove the unfinished segment's files, or retries with new ids would fill the disk. `Log::open` removes any that stay.
         disk.remove(&name).await.ok();
         disk.remove(&segment).await.ok();
     }
@@ -133,7 +133,7 @@ async fn fill<D: Disk>(disk: &D, header: SegmentHeader) -> Step<String> {
     let name = format!("{}{FILL_SUFFIX}", header.id);
     let filled = fill_file(disk, &name, header).await;
     if filled.is_err() {
-        // Ignore a failed removal, to report the original error. The next `Log::open` removes the file.
+        // Ignore a failed removal, to report why the file could not be filled with zeros. The next `Log::open` removes it.
         disk.remove(&name).await.ok();
     }
     filled.map(|()| name)
@@ -226,7 +226,7 @@ pub struct Prepare<D: Disk> {
     pub(crate) segment_bytes: u32,
 }
 
-/// The result of a [`Prepare`], for [`Log::prepared`](crate::Log::prepared).
+/// The result of the job that recycles trimmed segments and creates the next one, for [`Log::prepared`](crate::Log::prepared).
 #[must_use = "the log waits for it"]
 pub struct Prepared<D: Disk> {
     pub(crate) ready: Option<Ready<D::File>>,
@@ -253,14 +253,14 @@ impl<D: Disk> Prepare<D> {
             self.recycle().await?;
         }
         if let Some(header) = self.make {
-            // Remove the spare file from the list before reusing it: a failed attempt deletes the file.
+            // Take the spare file out of `spares` first: `make` deletes the file if it fails to turn it into a segment.
             let spare = self.spares.pop();
             *ready = Some(make(&self.disk, header, spare).await?);
         }
         Ok(())
     }
 
-    /// Turns trimmed segments into spares, and removes the files that are not needed.
+    /// Keeps the files of trimmed segments for reuse as new segments, and removes the files that are not needed.
     async fn recycle(&mut self) -> Step<()> {
         let spares_max = self.retire.len().clamp(*SPARES.start(), *SPARES.end());
         for spare in self.spares.split_off(spares_max.min(self.spares.len())) {

@@ -110,7 +110,7 @@ pub struct Fields {
 }
 
 impl Fields {
-    /// Creates an empty list, limited to `list_bytes_max` bytes of names and values plus [`ENTRY_OVERHEAD_BYTES`] a field.
+    /// Creates an empty header list, limited to `list_bytes_max` bytes of names and values plus [`ENTRY_OVERHEAD_BYTES`] a field.
     #[must_use]
     pub fn new(list_bytes_max: usize) -> Self {
         Self { bytes: Vec::new(), ends: Vec::new(), list_bytes: 0, list_bytes_max }
@@ -159,7 +159,7 @@ impl Fields {
         self.end_field(name_end);
     }
 
-    /// Ends the field whose name and value were just appended to `bytes`. Drops it if the list is over its limit.
+    /// Ends the field whose name and value were just appended to `bytes`. Drops it if the header list is over its size limit.
     fn end_field(&mut self, name_end: usize) {
         let begin = self.begin();
         self.list_bytes += self.bytes.len() - begin + ENTRY_OVERHEAD_BYTES;

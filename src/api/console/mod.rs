@@ -95,7 +95,8 @@ pub(super) async fn serve<N: Log + Upkeep>(
     secure(with_type(StatusCode::OK, content_type, *text))
 }
 
-/// Redirects `/console/`, where the page's relative links would break. `Location` is relative, since a proxy may add a prefix.
+/// Redirects `/console/`, where the page's relative links would break, to `/console`. `Location` is relative, since a proxy may
+/// add a path prefix.
 fn to_page() -> Response<Bytes> {
     let mut response = with_status(StatusCode::PERMANENT_REDIRECT);
     response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("../console"));

@@ -59,7 +59,7 @@ impl Check {
                 Err("the disk is full: writes are refused, reads go on".to_owned())
             }
             Self::NonLearner if node.is_learner() => Err("not supported for learner".to_owned()),
-            // The disk is not full, or the member is not a learner. `Responsive` always passes: running it proves liveness.
+            // Earlier match arms fail a full disk and a learner. `Responsive` always passes: running it proves liveness.
             Self::DiskSpace | Self::NonLearner | Self::Responsive => Ok(()),
             Self::SerializableRead => unless(migration::why_incomplete(&**node)),
             Self::LinearizableRead if node.is_starting() => {

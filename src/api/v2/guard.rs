@@ -82,7 +82,7 @@ pub(super) enum Part {
     Other,
 }
 
-/// Checks that a v2 request has a v3 user with the role `root`, if only v3's authentication is enabled.
+/// Checks that a v2 request has a v3 user with the role `root`, if authentication is enabled for v3 but not for v2.
 pub(super) async fn admit<N: Log>(
     node: &Rc<N>,
     client: &Rc<Client>,
@@ -92,7 +92,7 @@ pub(super) async fn admit<N: Log>(
     if node.state().limits.is_v2_open {
         return Ok(Admission::default());
     }
-    // Check against the local state first, so that a denied request costs no linearizable read.
+    // Check the user against this member's local state first, so that a denied request costs no linearizable read.
     let admission = check(node, client, request).await?;
     let is_write = [Method::PUT, Method::POST, Method::DELETE].contains(request.method());
     if !is_write && part != Part::Auth {

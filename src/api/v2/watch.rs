@@ -27,7 +27,7 @@ pub fn deliver_events<N: State>(node: &N) -> bool {
     !hub.is_empty() && hub.deliver(&node.published().view)
 }
 
-/// The response to a v2 request with `wait=true`, whose body comes with the events.
+/// The response body of a v2 request with `wait=true`: it waits for the next event, or with `stream=true` sends each event.
 pub(super) struct Watch<N: Tasks + Watching> {
     node: Rc<N>,
     interest: Interest,

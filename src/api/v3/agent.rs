@@ -37,11 +37,11 @@ const REMOVAL_PAUSE: Duration = Duration::from_secs(1);
 pub(super) struct Routes<N> {
     /// Starts a call with all checks of a client's call.
     pub(super) dispatch: fn(&Rc<N>, Call),
-    /// Passes a call to its service without checking the credentials, so that cleanup works with an expired token.
+    /// Starts a call without checking credentials, so that a lock or election can remove its key or lease with an expired token.
     pub(super) serve: fn(&Rc<N>, Call),
 }
 
-/// Makes calls to other services on behalf of the caller of a lock or an election.
+/// Calls the KV, Lease and Watch services on behalf of the client of a lock or an election.
 pub(super) struct Agent<N> {
     pub(super) node: Rc<N>,
     credentials: Credentials,
@@ -55,7 +55,7 @@ impl<N: Node> Agent<N> {
         Self { node: Rc::clone(node), credentials, routes, user: RefCell::default() }
     }
 
-    /// Makes a call with one response. If the future is dropped, the request may still be applied.
+    /// Makes a unary call for the client of a lock or an election. If the future is dropped, the request may still be applied.
     pub(super) async fn call<A: Message + Default>(
         &self,
         method: Method,
@@ -164,7 +164,7 @@ struct Pipe {
     begun: BytesMut,
     missing: usize,
     end: Option<Status>,
-    /// Whether the lock or election has dropped its reader of responses, which cancels its call to the other service.
+    /// Whether the lock or election has dropped its reader of responses, which cancels its KV, Lease or Watch call.
     is_abandoned: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -190,7 +190,7 @@ impl Pipe {
 struct Answers(Rc<RefCell<Pipe>>);
 
 impl Answers {
-    /// The next message, or the status that has ended the call.
+    /// The next response of the KV, Lease or Watch service, or the status with which that service has ended the call.
     async fn next(&mut self) -> Result<Bytes, Status> {
         poll_fn(|context| {
             let mut pipe = self.0.borrow_mut();

@@ -85,7 +85,7 @@ pub(super) fn answer<N: Tasks>(
         let (read, measured) = measure(&*working, (read, &mut held), &*reply, &share).await;
         let held_bytes = read.held_bytes();
         if let Err(unsent) = measured {
-            // Free the memory before the error is sent: the client may retry with a smaller request at once.
+            // Free the failed read's memory before the error is sent: the client may retry with a smaller request at once.
             discard(&*working, read, held_bytes).await;
             drop(held);
             return reply.fail(unsent.status(origin, header.revision));

@@ -60,13 +60,13 @@ pub(super) struct QueueKey {
     prefix: Bytes,
     pub(super) key: Bytes,
     pub(super) lease: Lease,
-    /// The `create_revision` of the caller's key, which is its position in the queue.
+    /// The `create_revision` of the caller's key, which is its position in the lock's or election's queue.
     pub(super) revision: i64,
     /// Response header of the transaction that created the caller's key for the lock or election, or found that it exists.
     pub(super) entered: Option<ResponseHeader>,
-    /// The header of the last response that showed the caller's key to exist.
+    /// The header of the last response that showed the caller's lock or election key to exist.
     pub(super) header: Option<ResponseHeader>,
-    /// Value that the key had before this call. `None` if the call has created it.
+    /// The value of the caller's key before this lock or election call. `None` if the call has created the key.
     pub(super) value: Option<Bytes>,
     /// Whether the caller's key was already the oldest of the lock's or election's queue when this call entered it.
     is_first: bool,
@@ -86,7 +86,7 @@ impl QueueKey {
         entered
     }
 
-    /// Waits until the caller's key is the oldest one in the queue. `None` if the key was deleted meanwhile.
+    /// Waits until the caller's key is the oldest in the lock's or election's queue. `None` if the key was deleted meanwhile.
     pub(super) async fn wait_until_first<N: Node>(
         mut self,
         agent: &Agent<N>,
@@ -111,7 +111,7 @@ impl QueueKey {
         Err(CANCELLED)
     }
 
-    /// Creates the caller's key in the queue, or finds the key that its lease already has there.
+    /// Creates the caller's key in the queue of the lock or election `name`, or finds the key that `lease` already has there.
     async fn enter<N: Node>(
         agent: &Agent<N>,
         name: &[u8],
@@ -149,7 +149,7 @@ impl QueueKey {
         })
     }
 
-    /// Waits until the queue has no key that is older than the caller's. `None` if the caller's key was deleted meanwhile.
+    /// Waits until the lock or election has no key older than the caller's. `None` if the caller's key was deleted meanwhile.
     async fn wait<N: Node>(&self, agent: &Agent<N>) -> Result<Option<ResponseHeader>, Status> {
         let before = RangeRequest {
             sort_order: SortOrder::Descend.into(),
@@ -191,7 +191,7 @@ async fn wait_for_deletion<N: Node>(agent: &Agent<N>, key: Bytes, from: i64) -> 
             break;
         }
     }
-    // A watch that a compaction has ended is no error: the caller reads the queue again to see whether the key exists.
+    // A watch that a compaction has ended is no error: the caller then checks again whether the watched key still exists.
     Ok(())
 }
 

@@ -67,7 +67,7 @@ impl Index {
         }
     }
 
-    /// Answers a reflection request. No message has protobuf extensions. The error says what was not found.
+    /// Answers a gRPC reflection request. The API's types have no protobuf extensions. The error says what was not found.
     fn find(&self, request: &MessageRequest) -> Result<MessageResponse, String> {
         let file = |name: &String| {
             let file_descriptor_proto = self.files.get(name)?.clone();

@@ -57,7 +57,7 @@ pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
     });
 }
 
-/// Counts a snapshot as under way until it is dropped.
+/// A guard that counts a `Maintenance.Snapshot` call as under way until the guard is dropped.
 struct UnderWay<N: Upkeep> {
     node: Rc<N>,
     number: u64,

@@ -46,7 +46,7 @@ pub(crate) fn for_duration(text: &str) -> String {
     "write numbers with units, like 90s, 1h30m or 250ms".to_owned()
 }
 
-/// Returns the advice for an item of a list that is not a URL.
+/// Suggests how to correct `text`, an invalid item in a list of URLs.
 pub(crate) fn for_url(text: &str) -> String {
     let bare = text.trim().trim_matches(['"', '\'']);
     if bare.is_empty() {

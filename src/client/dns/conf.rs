@@ -9,7 +9,7 @@ use domain::resolv::stub::conf::{ResolvConf, ResolvOptions, SearchList, ServerCo
 /// Name servers that are used from resolv.conf. Further ones are ignored.
 const SERVERS_MAX: usize = 3;
 
-/// The settings of this machine. glibc's variables `LOCALDOMAIN` and `RES_OPTIONS` override the file.
+/// Reads the resolver's settings from `/etc/resolv.conf`. glibc's variables `LOCALDOMAIN` and `RES_OPTIONS` override that file.
 pub(super) fn of_system() -> ResolvConf {
     let file = fs::read("/etc/resolv.conf").unwrap_or_default();
     let mut text = String::from_utf8_lossy(&file).into_owned();

@@ -40,7 +40,7 @@ impl fmt::Display for Server {
 pub struct Missing {
     /// The DNS name that was looked up, such as `_etcd-server._tcp.example.com`.
     pub name: String,
-    /// The error of the lookup, or that there are no records.
+    /// Why the SRV lookup found no server: the DNS error, or a text that says that the name has no records.
     pub reason: String,
 }
 

@@ -65,7 +65,7 @@ enum Framing {
     UntilClosed,
 }
 
-/// A parser's result: the length and the value of a complete item. `None` if the bytes are invalid.
+/// The result of parsing a part of a response, such as its head: its length and value once complete. `None` if it is invalid.
 type Parsed<T> = Option<Status<(usize, T)>>;
 
 /// Reads only the head of a response, and returns its status.

@@ -33,14 +33,14 @@ pub struct Authority {
 /// The contents of a new certificate. By default it is valid for a year, for servers and clients, and has a P-256 key.
 #[derive(Clone, Debug)]
 pub struct CertificateRequest {
-    /// Common name; none if empty.
+    /// The common name (CN) in the certificate's subject. If empty, the subject gets no CN.
     pub common_name: String,
     pub hosts: Vec<String>,
     /// The first moment at which the certificate is valid.
     pub not_before: SystemTime,
     /// The last moment at which the certificate is valid.
     pub not_after: SystemTime,
-    /// Kind of the key. RSA is not supported.
+    /// The algorithm of the key pair that is generated for the certificate. RSA is not supported.
     pub algorithm: &'static SignatureAlgorithm,
 }
 

@@ -11,7 +11,8 @@ use super::extensions::Extensions;
 use super::period::Period;
 use super::signature::{PublicKey, SUPPORTED_KEYS, Scheme};
 
-/// Most characters of a certificate's name, or of a reason, in an error. Untrusted clients choose them, and errors are logged.
+/// Most characters that an error quotes of a certificate's name, and of the reason for refusing the certificate. Both can contain
+/// text from untrusted clients, and errors are logged.
 const QUOTED_CHARS_MAX: usize = 300;
 
 #[derive(Debug)]

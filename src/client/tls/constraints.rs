@@ -95,7 +95,7 @@ impl fmt::Display for Name {
 pub(super) struct NameConstraints {
     permitted: Vec<Name>,
     excluded: Vec<Name>,
-    /// Whether there are constraints that Go cannot check, such as those on directory names.
+    /// Whether the CA constrains names other than DNS, e-mail, URI and IP. Like Go's `crypto/x509`, Urd cannot check those.
     pub(super) has_unknown_kinds: bool,
 }
 
@@ -136,7 +136,7 @@ impl NameConstraints {
         self.permitted.len() + self.excluded.len()
     }
 
-    /// Checks that this CA's name constraints allow `name`. The error text lacks a subject: "has name constraints, and ...".
+    /// Checks that this CA's name constraints allow `name`. The error is the end of a sentence about the CA's certificate.
     pub(super) fn check(&self, name: &Name) -> Result<(), String> {
         let Some(domain) = name.domain() else {
             return Err(format!("has name constraints, and {name} cannot be compared with them"));

@@ -67,7 +67,7 @@ pub enum Cause {
         "the key is encrypted with a passphrase; `openssl pkey -in FILE -out NEW` writes it without"
     )]
     Encrypted,
-    /// The kind or size of the key is not supported.
+    /// The algorithm or size of the certificate's public key is not supported.
     #[error("unsupported key ({0}); {SUPPORTED_KEYS}")]
     UnsupportedKey(String),
     #[error("the key is damaged or of an unsupported kind; {SUPPORTED_KEYS}")]

@@ -76,7 +76,7 @@ impl Identity {
         self.loaded.load().warnings()
     }
 
-    /// Each file with certificates, and when it expires. A CA file expires with the last of its certificates.
+    /// Each file with certificates, and when it expires. A CA file expires once all of its certificates have expired.
     pub(super) fn expiries(&self) -> Vec<(PathBuf, Time)> {
         let loaded = self.loaded.load();
         let expiry = |file: &File| file.periods.iter().map(|period| period.not_after).max();
@@ -150,7 +150,7 @@ fn server(
     };
     let mut config = builder.with_cert_resolver(Arc::new(OwnCertificate(own)));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    // Each reload gets a new key for session tickets, so that clients cannot resume sessions that the new files forbid.
+    // Each reload of the TLS files gets a new session ticket key, so that clients cannot resume sessions that are now forbidden.
     config.ticketer = aws_lc_rs::Ticketer::new().map_err(setup)?;
     Ok(config)
 }

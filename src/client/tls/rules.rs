@@ -18,7 +18,7 @@ pub(super) struct Rules {
 }
 
 impl Rules {
-    /// Checks that none of the peer's certificates is revoked, and that `leaf` has an allowed name.
+    /// Checks that no certificate sent by the other side of a TLS connection is revoked, and that `leaf` has an allowed name.
     pub(super) fn check(
         &self,
         leaf: &Certificate,

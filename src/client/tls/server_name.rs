@@ -124,7 +124,7 @@ pub(super) fn restored(messages: &[u8]) -> Cow<'_, [u8]> {
     restored
 }
 
-/// The cipher suites of `rustls`, changed to hash the original `ClientHello`, even if an invalid server name in it was hidden.
+/// The cipher suites of `rustls`, changed to hash the `ClientHello` as the client sent it, before `hide` edited its SNI.
 pub(super) static CIPHER_SUITES: LazyLock<Vec<SupportedCipherSuite>> = LazyLock::new(|| {
     let common = |common: &CipherSuiteCommon| CipherSuiteCommon {
         hash_provider: Box::leak(Box::new(Restoring(common.hash_provider))),
@@ -143,8 +143,8 @@ pub(super) static CIPHER_SUITES: LazyLock<Vec<SupportedCipherSuite>> = LazyLock:
     suites.collect()
 });
 
-/// Wraps the handshake's hash, and undoes the hiding of an invalid server name in its input, so that client and server hash the
-/// same bytes. Relies on `rustls` passing each `ClientHello` in one call.
+/// Wraps the TLS handshake's hash. Restores the SNI extension type that `hide` changed in the `ClientHello`, so that client and
+/// server hash the same bytes. Relies on `rustls` passing each `ClientHello` in one call.
 struct Restoring<T>(T);
 
 impl Hash for Restoring<&'static dyn Hash> {

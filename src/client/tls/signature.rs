@@ -95,7 +95,7 @@ pub(super) enum Kind {
     /// An ECDSA key, with the size of its NIST curve in bits.
     Ecdsa(usize),
     Ed25519,
-    /// Any other key, with the identifier of its algorithm.
+    /// A public key of an unsupported algorithm, with that algorithm's OID in dotted form.
     Other(String),
 }
 
@@ -124,7 +124,7 @@ pub(super) struct PublicKey {
 }
 
 impl PublicKey {
-    /// Parses a public key. Fails where Go cannot read the certificate. A key of an unknown kind parses, but checks no signature.
+    /// Parses a certificate's public key. Fails if Go's parser would. A key of an unknown kind parses, but verifies no signature.
     pub(super) fn parse(info: &SubjectPublicKeyInfo<'_>) -> Result<Self, String> {
         let bytes = info.subject_public_key.data.to_vec();
         let parameters = info.algorithm.parameters.as_ref();

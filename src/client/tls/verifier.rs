@@ -153,13 +153,13 @@ pub(super) enum Servers {
     Any,
     /// A trusted CA must have issued the certificate to the server's name.
     IssuedBy(Trusted),
-    /// One of the system's CAs must be the issuer. The CAs are loaded on first use, because most members never need them.
+    /// One of the system's CAs must have issued the server's certificate. They are loaded lazily: most members never need them.
     IssuedBySystem(OnceLock<Trusted>),
 }
 
 impl ServerVerifier {
-    /// The bytes that a server has signed in TLS 1.2: `message` unchanged. Only a client's signature covers the `ClientHello`, in
-    /// which a hidden server name may have to be restored.
+    /// The bytes that a server has signed in TLS 1.2: `message` unchanged. Unlike a client's signature, a server's does not cover
+    /// the whole `ClientHello`, whose SNI extension `server_name::hide` may have altered.
     fn signed(message: &[u8]) -> Cow<'_, [u8]> {
         Cow::Borrowed(message)
     }

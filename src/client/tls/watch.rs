@@ -31,7 +31,7 @@ pub struct Expiry {
     pub time: Time,
 }
 
-/// When each watched certificate file expires, with one entry for each purpose and path.
+/// When each watched certificate file expires. A file is listed once for each purpose that it serves, such as "client".
 pub fn expiries() -> Vec<Expiry> {
     let mut all = Vec::new();
     for (purpose, identity) in &*WATCHED.lock().unwrap_or_else(PoisonError::into_inner) {
@@ -43,7 +43,7 @@ pub fn expiries() -> Vec<Expiry> {
     all
 }
 
-/// Watches the files of an identity until it is dropped. The log names its `purpose`, for example "client".
+/// Reloads the TLS files of `identity` when they change, until it is dropped. `purpose`, such as "client", labels log messages.
 pub fn watch(identity: &Arc<Identity>, purpose: &'static str) {
     if identity.settings().files().next().is_none() {
         return;

@@ -66,7 +66,7 @@ impl Replaced {
         bits[index / 64] |= 1 << (index % 64);
     }
 
-    /// Skips the next of `changes` and returns true if a later change has replaced its version. Call [`Changes::peek`] first.
+    /// Skips the next of `changes` only if its version was replaced later, and then returns true. Call [`Changes::peek`] first.
     #[inline]
     pub fn skip(&self, changes: &mut Changes<'_>) -> bool {
         assert!(self.next.is_none(), "invariant: all versions are collected");

@@ -8,7 +8,8 @@ use crate::damage::Damage;
 use crate::map::load_ahead;
 use crate::numbers::{Input, put_numbers, put_varint};
 
-/// Size of a directory slot: the revision relative to the segment's first, the change's `sub`, and the record's end offset.
+/// Size of a slot in a segment's table of records: the revision relative to the segment's first, the change's `sub`, and the
+/// record's end offset.
 pub(crate) const SLOT_BYTES: usize = 12;
 const FOOTER_BYTES: usize = 16;
 /// Limit of a segment's last revision minus its first: revisions are stored as 32-bit offsets from the first.
@@ -66,7 +67,8 @@ impl<'a> Change<'a> {
     }
 }
 
-/// The checksum of a record. It includes the id, so that a damaged directory slot does not lead to another valid record.
+/// The checksum of a record. It covers the change's id too, so that a damaged slot in the segment's table of records does not
+/// lead to another valid record.
 #[inline]
 fn record_checksum(id: ChangeId, bytes: &[u8]) -> u32 {
     let id = (id.revision ^ u64::from(id.sub) << 32).wrapping_mul(0x9e37_79b9_7f4a_7c15);

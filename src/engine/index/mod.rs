@@ -31,7 +31,7 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// Looks up the newest entries of a batch of keys (some dozens) in advance. Entries in the write buffer are not searched.
+    /// Looks up the newest index entries of a few dozen keys, to speed up later writes of them. Does not search the write buffer.
     pub(crate) fn look_up<'a>(
         &self,
         keys: impl Iterator<Item = &'a [u8]>,

@@ -30,7 +30,7 @@ thread_local! {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Residence {
     Memory,
-    /// Prefetches the leaves of all keys from the disk before it reads the first one.
+    /// The index may be on disk: a batch of look-ups prefetches the leaves of all its keys before it reads the first leaf.
     Disk,
     /// Reads most uncached index leaves [with `O_DIRECT`](direct), past the page cache. For keys that are not read again soon.
     DiskUncached,
@@ -61,7 +61,7 @@ impl<'r> Descent<'r, '_> {
         match from {
             Residence::Disk if self.height == 0 => run.blob.request(offset..leaf_end(offset)),
             Residence::DiskUncached if self.height == 0 => {}
-            // Prefetch a branch from the disk only before its first read: branches are read so often that they stay in memory.
+            // Prefetch a B-tree branch node from disk only before its first read: frequent reads then keep it in memory.
             Residence::Disk | Residence::DiskUncached if !run.blob.was_read(offset) => {
                 run.blob.request(offset..offset + BRANCH_BYTES);
             }

@@ -104,9 +104,9 @@ pub enum Target {
 /// A range of history that can be restored at any entry: a base snapshot, and the files that follow it without a gap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// The base snapshots in this range of history, oldest first; at least one.
+    /// The base snapshots in this gapless part of the archive, oldest first; at least one.
     bases: Vec<Piece>,
-    /// The log files in this range of history, oldest first.
+    /// The log files in this gapless part of the archive, oldest first.
     logs: Vec<Piece>,
 }
 
@@ -123,7 +123,7 @@ impl Span {
         self.newest().end
     }
 
-    /// The file that has the last entry of this range of history.
+    /// The file that has the last raft entry of this gapless part of the archive.
     pub fn newest(&self) -> Piece {
         let base = self.newest_base();
         self.logs.last().copied().filter(|log| log.end.index > base.end.index).unwrap_or(base)

@@ -203,7 +203,7 @@ pub(super) fn decode_record(head: &[u8; RECORD_HEAD_BYTES], batch: Vec<u8>) -> O
     is_whole.then(|| Record { moment, term, batch: batch.into() })
 }
 
-/// Encodes the trailer of a log file: the number of records, and the position of the last one.
+/// Encodes a log file's trailer: the record count, and the last record's index, term, revision and time.
 pub(super) fn encode_end(records: u64, last: Moment, term: Term) -> [u8; END_BYTES] {
     let mut end = [0; END_BYTES];
     end[..8].copy_from_slice(&END_MAGIC);
@@ -214,7 +214,7 @@ pub(super) fn encode_end(records: u64, last: Moment, term: Term) -> [u8; END_BYT
     end
 }
 
-/// Decodes a log file's trailer: the number of records, and the last one's position and term. `None` if it is damaged.
+/// Decodes a log file's trailer: the record count, and the last record's index, term, revision and time. `None` if damaged.
 pub(super) fn decode_end(end: &[u8; END_BYTES]) -> Option<(u64, (Moment, Term))> {
     let is_whole = end[..8] == END_MAGIC && short_number(end, 48) == crc32fast::hash(&end[..48]);
     is_whole.then(|| Some((number(end, 8), read_moment(end, 16)?)))?

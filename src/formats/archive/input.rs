@@ -17,7 +17,7 @@ pub(super) trait Input: Read + Seek {}
 
 impl<T: Read + Seek> Input for T {}
 
-/// Reads a finished archive file, a base snapshot or a log, from its first byte on.
+/// Reads a finished archive file (a base snapshot or a log) from its first byte on.
 pub(super) struct Reader {
     path: PathBuf,
     file: BufReader<Box<dyn Input>>,
@@ -90,12 +90,12 @@ pub(super) struct LogReader {
     pub(super) source: Reader,
     next: Index,
     records: u64,
-    /// The position and term of the log file's last entry, from its trailer.
+    /// Raft index, revision, time and term of the last entry in the archived log file, from the file's trailer.
     pub(super) end: (Moment, Term),
 }
 
 impl LogReader {
-    /// Checks the header and trailer of a log file. Returns a reader of its entries, and the ids in the header.
+    /// Checks a log file's header and trailer. Returns a reader of its entries, and the cluster and member ids in the header.
     pub(super) fn open(
         file: (PathBuf, Box<dyn Input>),
         piece: &Piece,
@@ -117,7 +117,7 @@ impl LogReader {
         Ok((Self { source, next: piece.first, records, end }, owner))
     }
 
-    /// The next entry; `None` after the last one.
+    /// The next raft entry of the archived log file; `None` after the last one.
     pub(super) fn next_record(&mut self) -> Result<Option<Record>, Error> {
         if self.records == 0 {
             return match (self.source.left, self.next.0) {

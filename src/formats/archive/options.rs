@@ -9,7 +9,7 @@ use urd_base::limits::{ARCHIVE_RETRY_MAX, ARCHIVE_RETRY_MIN};
 pub struct Options {
     /// `--archive-dir`: the directory that gets the archive's files.
     pub directory: PathBuf,
-    /// `--archive-interval`: how often a log file is completed. A crash loses at most this much of the archive.
+    /// `--archive-interval`: how often the archiver completes a file of raft entries. A crash loses at most one interval of them.
     pub interval: Duration,
     /// `--archive-retention`: how far back restores must reach. Zero keeps all files.
     pub retention: Duration,

@@ -14,7 +14,7 @@ use super::catalogue::Moment;
 use super::file::{Record, UNKNOWN};
 use super::time::Time;
 
-/// Bytes in its queue at which the archiver writes before the end of the interval.
+/// Once this many bytes are queued, the archiver writes them without waiting for the end of `--archive-interval`.
 const ARCHIVE_QUEUE_WAKE_BYTES: usize = 4 << 20;
 /// Bytes that an entry takes in the queue, in addition to its batch.
 const ENTRY_BYTES: usize = 128;

@@ -65,8 +65,8 @@ pub fn check_files(archive: &Source) -> Result<(), RestoreError> {
             checked => checked?,
         }
     }
-    // A restore may be impossible only because a base snapshot is still being written, which is no error. The snapshot may also
-    // have been completed just now, so list the archive again before failing.
+    // An archive that cannot be restored yet is no error while a base snapshot is being written. That snapshot may also have been
+    // completed just now, so list the archive again before failing.
     match (plan(archive, Target::Newest), archive.directory()) {
         (Err(_), _) if pieces.is_empty() => Ok(()),
         (Err(_), Some(directory)) if output::has_base_draft(directory) => Ok(()),

@@ -53,17 +53,17 @@ pub mod cluster {
 
 /// Keys in the bucket `meta`.
 pub mod meta {
-    /// A [`ChangeKey`](super::ChangeKey) of the revision up to which a compaction has begun.
+    /// Key under which etcd stores the revision of the last compaction that has begun, as a [`ChangeKey`](super::ChangeKey).
     pub(crate) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
-    /// A [`ChangeKey`](super::ChangeKey) of the revision up to which a compaction has removed everything.
+    /// Key under which etcd stores the revision of the last finished compaction, as a [`ChangeKey`](super::ChangeKey).
     pub(crate) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
     /// Key of the index of the last raft entry that was applied to the database, a big-endian [`number`](super::number).
     pub(crate) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
-    /// A [`number`](super::number): the term of the last raft entry that is in the database. Since etcd 3.5.
+    /// Key under which etcd 3.5 and later store the term of the last applied raft entry, as a [`number`](super::number).
     pub const TERM: &[u8] = b"term";
-    /// raft's `ConfState` as JSON. Since etcd 3.5.
+    /// Key under which etcd 3.5 and later store raft's `ConfState`, as JSON.
     pub(crate) const CONF_STATE: &[u8] = b"confState";
-    /// The version of the format, as `3.6.0`. Since etcd 3.6.
+    /// Key under which etcd 3.6 and later store the version of the database's schema, such as `3.6.0`.
     pub const STORAGE_VERSION: &[u8] = b"storageVersion";
 }
 

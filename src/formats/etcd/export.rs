@@ -186,7 +186,7 @@ fn change_place(key: &[u8]) -> ChangePlace {
     ChangePlace { main: Revision(key.main), sub, is_deletion: key.is_deletion }
 }
 
-/// Adds an entry to the last leaf if it has space, or else to a new one.
+/// Counts a key-value towards the last planned bbolt leaf page, or towards a new leaf if it does not fit there.
 fn add(leaves: &mut Vec<Leaf>, key: &[u8], value_bytes: usize) {
     let bytes = (key.len() + value_bytes) as u64;
     match leaves.last_mut() {

@@ -66,7 +66,7 @@ pub fn write_with(
     building.push(".incomplete");
     let building = PathBuf::from(building);
     let failed = |source| Error::Io { path: directory.to_owned(), source };
-    // Remove the incomplete directory that an interrupted attempt may have left.
+    // Remove the `.incomplete` directory that an interrupted attempt to write this etcd data directory may have left.
     match fs::remove_dir_all(&building) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
         _ => {}

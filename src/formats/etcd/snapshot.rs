@@ -51,7 +51,7 @@ pub struct Status {
     pub revision: i64,
     /// Count of live keys.
     pub total_key: u64,
-    /// Size of the database's bbolt pages in bytes.
+    /// Size of the database in bytes: all of its bbolt pages, used or free.
     pub total_size: u64,
     /// etcd's storage version of the database, such as `3.6.0`; empty before etcd 3.6.
     pub version: String,

@@ -230,7 +230,7 @@ impl<A> Lessor<A> {
             return;
         };
         if lease.expires <= now && !lease.is_held {
-            // The lease has expired. Its holder gets the response once its keys are deleted.
+            // The lease has expired. Respond to the renewal only after the lease's keys are deleted.
             self.waiting.entry(id).or_default().push(sender);
             return;
         }

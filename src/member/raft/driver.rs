@@ -109,7 +109,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Self::open_with_observer(options, log, recovered, store, None)
     }
 
-    /// Starts a member from its log and `store`. `observer` gets each applied entry, first those in the log that it lacks.
+    /// Starts a member from its log and `store`. `observer` first gets the log's applied entries that it has not seen yet, and
+    /// then each newly applied entry.
     pub fn open_with_observer(
         options: &Options,
         mut log: Log<D>,
@@ -199,7 +200,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Handles a message of another member.
     ///
     /// # Errors
-    /// The sender and this member cannot be in one group, or this member has lost its log. raft-rs would panic.
+    /// The leader's log contradicts a committed entry here, or this member has lost acknowledged entries. raft-rs would panic.
     pub fn step(&mut self, message: Message) -> Result<(), Fatal> {
         if self.node.has_stopped() {
             return Ok(());
@@ -360,8 +361,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let (ready, messages) = self.writer.complete(completed);
         if let Some(ready) = ready.filter(|_| !self.node.has_stopped()) {
             self.node.raw.on_persist_ready(ready);
-            // Report the applied index to raft-rs now, since no `Ready` may follow the installation of a snapshot. `Driver::tick`
-            // does not tick raft-rs while its applied index lags the store's.
+            // Report the applied index to raft-rs now: after a snapshot is installed, there might be no further `Ready`.
+            // `Driver::tick` does not tick raft-rs while its applied index lags the store's.
             self.node.report_applied(self.applied());
         }
         messages

@@ -23,7 +23,7 @@ use super::pending::ProposalId;
 /// Bytes of an encoded entry's fixed head: term, kind and length of the context.
 pub const HEAD_BYTES: usize = 13;
 
-/// Bytes of entries in one write of a new log, unless one entry is longer.
+/// Most bytes of entries per write when `write_log` creates a raft log from existing entries. A longer entry is written alone.
 const WRITE_BYTES: usize = 1 << 20;
 
 /// Size of an encoded hard state.

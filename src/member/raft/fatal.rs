@@ -41,7 +41,7 @@ pub enum Fatal {
          lost or replaced by an older copy; remove this member from the cluster and add it again with an empty data directory"
     )]
     Lost {
-        /// The leader that reports an acknowledgement of an entry which this member lacks.
+        /// The leader to which this member has acknowledged an entry that is now missing from this member's log.
         leader: MemberId,
         /// Index of an entry that this member has acknowledged, according to the leader.
         known: u64,
@@ -80,7 +80,7 @@ impl Fatal {
 /// Why no member can apply an entry.
 #[derive(Clone, Debug, PartialEq, Error)]
 pub enum InvalidEntry {
-    /// The batch cannot be decoded.
+    /// The batch of requests in the raft entry cannot be decoded.
     #[error(transparent)]
     Batch(#[from] DecodeError),
     /// An entry of raft's type for membership changes lacks such a change as its only request, or a normal entry contains one.

@@ -16,7 +16,7 @@ use urd_store::members::{Members, is_started};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PeerStatus {
     pub(crate) member: MemberId,
-    /// How long the member has been connected, if it is.
+    /// How long the member has been connected to the leader. `None` while it is disconnected.
     pub(crate) connected: Option<Duration>,
     /// Last entry known to be the same in the member's log and the leader's.
     pub(crate) matched: Index,

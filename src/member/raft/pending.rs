@@ -31,7 +31,7 @@ impl ProposalId {
     /// Size of a proposal id as it is encoded in an entry's context.
     pub(super) const BYTES: usize = 24;
 
-    /// Encodes the id for the context of an entry.
+    /// Encodes this proposal id for the `context` field of a raft entry.
     pub(super) fn to_bytes(self) -> [u8; Self::BYTES] {
         let numbers = [self.member.0, self.start_id, self.sequence].map(u64::to_le_bytes);
         numbers.as_flattened().try_into().expect("invariant: three numbers")

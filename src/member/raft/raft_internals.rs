@@ -25,7 +25,7 @@ struct Member {
     node: RawNode<Window>,
 }
 
-/// A `Ready` whose entries and hard state are readable, but not durable.
+/// A `Ready` whose entries raft-rs can read from its storage, but which is not yet reported to raft-rs as durable.
 struct Unsaved {
     number: u64,
     /// Messages that may be sent before the `Ready` is durable.

@@ -59,7 +59,7 @@ pub fn hard_state<D: ReadDisk>(
     let (first, last) = (entries.first(), entries.last());
     let gap = |what, found| Fatal::Gap { first, last, what, found };
     let applied = store.applied().0;
-    // Part of the log is lost if it has no hard state although the store has applied entries, or begins after the next to apply.
+    // Part of the log is lost if it has no hard state although the store has applied entries, or begins after `applied + 1`.
     let is_missing = recorded.is_none() && applied > FIRST_INDEX.0;
     if is_missing || (last > 0 && first > applied + 1) {
         return Err(gap("the last applied entry", applied));

@@ -16,7 +16,7 @@ use super::pieces::{Wanted, term_of};
 pub(super) struct Tail {
     /// The raft index just before the first entry of the damaged log's intact tail.
     pub(super) base: u64,
-    /// The entries after `base`, encoded as in the log.
+    /// The raft entries of the damaged log's intact tail, from index `base + 1` on, encoded as in the log.
     entries: VecDeque<Bytes>,
     pub(super) hard_state: HardState,
 }
@@ -34,16 +34,16 @@ impl Tail {
         term_of(self.entries.front()?)
     }
 
-    /// The lowest index that a snapshot needs to be used with the damaged log's intact tail. That is the index just before the
-    /// tail if it is known to be committed. Otherwise it is the tail's first index, as the entry before may be replaced.
+    /// The lowest snapshot index from which the damaged log's intact tail can continue. That is the index just before the tail,
+    /// if that entry is known to be committed. Otherwise it is the tail's first index, as the entry before may be replaced.
     pub(super) fn floor(&self) -> Index {
         let is_certain = self.entries.is_empty() || self.hard_state.commit >= self.base;
         Index(self.base + u64::from(!is_certain))
     }
 
     pub(super) fn follows(&self, store: Stamp) -> bool {
-        // A store that ends just before the log's intact tail fits too, if the store's last entry and the tail's first have the
-        // same term: one leader appended both.
+        // The log's intact tail can also continue a store that ends just before it, if the store's last entry and the tail's
+        // first have the same term: one leader appended both.
         store.index >= self.floor()
             || store.index.0 == self.base && self.first_term() == Some(store.term)
     }

@@ -38,7 +38,7 @@ struct Temporary(PathBuf);
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        // An error is ignored: the next start removes the file.
+        // An error is ignored: the next start removes a leftover download of etcd's snapshot.
         std::fs::remove_file(&self.0).ok();
     }
 }

@@ -14,7 +14,7 @@ const ENTRY_BYTES: usize = 1 << 20;
 const PART_BYTES: usize = 8 << 20;
 /// Largest encoded size of a change, without key and value.
 const CHANGE_BYTES: usize = 48;
-/// Largest change that is not cut into pieces. The margin is for the other fields of [`Changes`].
+/// A copied key change above this size is split over raft entries. 256 bytes are left for the other fields of [`Changes`].
 const CHANGE_BYTES_MAX: usize = REQUEST_BYTES_MAX - 256;
 
 #[derive(Debug, Default)]

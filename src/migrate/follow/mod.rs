@@ -171,7 +171,7 @@ struct Follower<M> {
 type Endless = Result<std::convert::Infallible, Interruption>;
 
 impl<M: Member> Follower<M> {
-    /// Does the work of the migration's current phase: begins it, copies a snapshot, or follows etcd's changes.
+    /// Depending on the migration's phase, begins the migration, copies etcd's snapshot, or follows etcd's changes.
     async fn work(&self) -> Endless {
         let view = self.member.view();
         let Some(mirror) = view.mirror() else {
@@ -188,7 +188,7 @@ impl<M: Member> Follower<M> {
             Phase::Following | Phase::Switching => match self.copy_until_interrupted().await {
                 Err(interruption @ Interruption::Compacted) => {
                     tracing::warn!(%interruption, "copying etcd's data again from the start");
-                    // Download the new snapshot before clearing the old copy, which is all that is left if etcd fails meanwhile.
+                    // Download etcd's new snapshot before clearing this cluster's data, which are the only copy if etcd fails.
                     let download = self.download().await?;
                     self.clear().await?;
                     self.copy(&download).await?;

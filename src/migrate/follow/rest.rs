@@ -74,7 +74,7 @@ impl<M: Member> Follower<M> {
             let leases = ttls(&self.member.view()).len();
             let more = u64::try_from(leases / LEASES_PER_SECOND).unwrap_or(u64::MAX);
             due = Instant::now() + INTERVAL + Duration::from_secs(more);
-            // Declare the copy complete only if the same attempt to switch from etcd to this cluster lasted throughout.
+            // Declare the copy complete only if this whole comparison with etcd ran within one attempt to switch to this cluster.
             let is_same = is_last && self.unsettled_switch() == switch;
             if is_same && has_all_leases && copied >= newest {
                 self.propose_all([Step::Settled(Settled {})]).await?;

@@ -16,7 +16,7 @@ use super::{Sending, builder, whole};
 use crate::rpc::waker::WakerSlot;
 use crate::rpc::{Body, Scope, Service};
 
-/// The client's end of a connection. [`serve`] has the server's end.
+/// The client's end of an in-memory HTTP/1.1 connection, for fuzzing. [`serve`] has the server's end.
 #[derive(Clone, Default)]
 pub struct Client(Rc<RefCell<Wire>>);
 
@@ -49,7 +49,7 @@ impl Client {
     }
 }
 
-/// Serves a connection until it ends, as a shard does.
+/// Runs the HTTP/1.1 server on the in-memory connection of `client`, until that connection ends.
 pub fn serve<S: Service>(
     client: &Client,
     service: Rc<S>,

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 /// Pings that a client may send too soon after the previous one. One more ends the connection.
 const PING_STRIKES_MAX: u32 = 2;
-/// Shortest interval between pings while no call is in progress.
+/// Shortest allowed interval between a client's pings while no call is in progress.
 const PING_IDLE_INTERVAL: Duration = Duration::from_secs(2 * 3600);
 
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +26,7 @@ pub(super) struct Limits {
     pub(super) resets_at_once: u32,
     /// The sustained rate of RST_STREAM frames that a client may send.
     pub(super) resets_per_second: u32,
-    /// Shortest interval between pings while calls are in progress.
+    /// Shortest allowed interval between a client's pings while calls are in progress.
     pub(super) ping_interval_min: Duration,
 }
 

@@ -35,7 +35,7 @@ pub(super) enum Target {
 pub(super) struct Metadata {
     /// From the header `hasleader`: the client wants an error instead of waiting for a leader.
     pub(super) needs_leader: bool,
-    /// `token`, or else `authorization`: the user's token.
+    /// The user's auth token, from the header `token`, or else from `authorization`.
     pub(super) token: Option<Secret<Bytes>>,
     /// `grpcgateway-accept`: a gateway calls for another client, so the certificate does not authenticate the user.
     pub(super) is_from_gateway: bool,

@@ -363,7 +363,7 @@ impl<S: Service> Connection<S> {
     fn unpark(&mut self) {
         while self.requests < POLL_REQUESTS && self.calls.has_capacity() {
             let Some((key, stream)) = self.parked.pop_front() else { break };
-            // Skip a call that has ended while it waited, for example at its deadline.
+            // Skip a call that has ended, for example at its deadline, while the connection's limits held it back.
             if self.calls.awaits_response(key, stream) {
                 self.start(key);
             }

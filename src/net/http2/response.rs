@@ -277,7 +277,7 @@ impl Session {
         self.streams.get_mut(key).filter(|stream| !stream.is_answered())
     }
 
-    /// Appends to the stream's pending data, and writes what it can.
+    /// Queues `data` on the stream, and writes as much as the flow-control windows and the send buffer allow.
     fn queue(&mut self, key: usize, data: Bytes) {
         let Some(stream) = self.streams.get_mut(key) else { return };
         self.queued += data.len();

@@ -198,7 +198,7 @@ impl Sender {
         self.frame(kind::DATA, flag::END_STREAM, stream, &[]);
     }
 
-    /// Writes the headers of a gRPC response with messages.
+    /// Writes the initial headers of a gRPC response. Its messages and trailers are written separately.
     pub(super) fn grpc_head(&mut self, stream: u32, encoding: Encoding) {
         let at = self.begin_block();
         self.out.push(STATUS_200);

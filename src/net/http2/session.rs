@@ -510,7 +510,8 @@ impl Session {
         Ok(None)
     }
 
-    /// Takes a complete request from its stream: its target, its body, and whether the server has set its deadline.
+    /// Takes a complete request from its stream: its parsed headers, its body, and whether its deadline is only the server's
+    /// timeout for receiving the body.
     pub(super) fn take_request(
         &mut self,
         key: usize,

@@ -76,7 +76,7 @@ impl IncomingRequest {
 
 #[derive(Debug, Default)]
 pub(super) struct Response {
-    /// The stream's flow-control window.
+    /// The stream's send window: the response bytes that the client's flow control still allows.
     pub(super) window: i64,
     pub(super) begun: bool,
     /// The compression of response messages, which is the same as the request's.
@@ -120,7 +120,7 @@ pub(super) struct CallState {
     pub(super) expired: bool,
     /// The service has dropped the call.
     pub(super) released: bool,
-    /// The task that waits for a change of the stream.
+    /// Wakes the task that serves the stream's call when the stream's state changes.
     pub(super) waker: WakerSlot,
     /// The task that reads the body of a non-gRPC request. Another task sends the response.
     pub(super) reader: WakerSlot,

@@ -102,7 +102,7 @@ impl Client<'_> {
     }
 }
 
-/// Keeps a stream to the cluster until no client needs it.
+/// Forwards the lease renewals of all clients with `token` to the cluster on one keep-alive stream, until no client needs it.
 async fn keep_upstream(proxy: Rc<Proxy>, token: Option<Bytes>, renewals: Rc<Renewals>) {
     let mut broken_since = None;
     loop {

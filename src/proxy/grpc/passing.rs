@@ -11,7 +11,7 @@ use urd_client::{Metadata, Raw, Requests, Responses};
 use super::proxy::{Proxy, copied};
 use crate::rpc::{Method, ReplyStream, Status};
 
-/// Passes on a streaming call. `message` is the request, if the call does not stream its requests.
+/// Forwards a client's streaming call to the cluster. `message` is the request, if the call does not stream its requests.
 pub(super) async fn stream(
     proxy: &Proxy,
     method: Method,

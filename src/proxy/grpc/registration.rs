@@ -19,7 +19,7 @@ use super::proxy::Proxy;
 use super::settings::Resolver;
 use crate::rpc::{Code, Method, Status};
 
-/// Pause before another attempt to register.
+/// Pause before the proxy tries again to register its address under `--resolver-prefix`.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Keeps this proxy's key under `--resolver-prefix`, and writes it again after an error or an expired lease.
@@ -72,7 +72,7 @@ pub(super) async fn members(proxy: &Proxy, resolver: &Resolver) -> Result<Vec<Me
     Ok(found.kvs.iter().filter_map(|pair| member(&pair.value)).collect())
 }
 
-/// Parses the value of a proxy's registration. `None` if it has another form.
+/// Parses the value of a proxy's key under `--resolver-prefix` for `MemberList`. `None` unless it is JSON with a string `Addr`.
 fn member(value: &[u8]) -> Option<Member> {
     let value: Value = serde_json::from_slice(value).ok()?;
     let address = value.get("Addr")?.as_str()?.to_owned();

@@ -17,7 +17,7 @@ pub struct Settings {
     pub sent_bytes_max: usize,
     /// `--max-recv-bytes`: size of the largest response that is passed on.
     pub received_bytes_max: usize,
-    /// `--advertise-client-url`: the only address in the list of members. If empty, the list has the members' addresses.
+    /// `--advertise-client-url`: this proxy's address in its `MemberList` responses. If empty, they list the cluster's members.
     pub advertised: String,
     pub namespace: Namespace,
     /// The key prefix and TTL with which proxies register to appear in `MemberList`. `None`: no other proxies are listed.

@@ -18,13 +18,14 @@ use crate::system::{SystemError, cpus, resources};
 
 /// The shutdown signal and the call counters that the proxy's listeners share with its service.
 pub struct Front {
-    /// True once the service has to end its streams.
+    /// True once the proxy is shutting down, and must end its gRPC streams.
     pub is_draining: watch::Receiver<bool>,
-    /// Counters of the service's calls.
+    /// Counters of the gRPC calls that the proxy serves.
     pub calls: Arc<Calls>,
 }
 
-/// Serves until SIGTERM or SIGINT. `make` creates the service on its executor. Fails if the system lacks a resource.
+/// Runs the gRPC proxy until SIGTERM or SIGINT. `make` creates the handler of its calls, on the proxy's executor. Fails if the
+/// system lacks a resource.
 pub fn serve<S: Service>(
     listeners: Vec<(net::Bound, net::ListenerOptions)>,
     options: net::Options,

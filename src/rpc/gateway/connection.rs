@@ -12,7 +12,7 @@ const JSON_OVERHEAD_BYTES: usize = 64 * 1024;
 /// The connection on which a request has arrived.
 pub struct Connection {
     pub client: Rc<Client>,
-    /// The size of the largest message of a request.
+    /// The size limit of a request message, after its conversion from JSON to protobuf.
     pub message_bytes_max: usize,
     /// The memory budget to which responses are charged until the client's connection has taken them.
     pub memory: Arc<Memory>,

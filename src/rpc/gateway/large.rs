@@ -162,7 +162,7 @@ impl Object {
     }
 }
 
-/// Writes a varint. Numbers of 64 bits are strings in JSON.
+/// Writes the value of a protobuf varint field as JSON: a boolean, an enum name or a number. 64-bit numbers are quoted.
 fn write_number(kind: &Kind, value: u64, json: &mut Vec<u8>) -> std::io::Result<()> {
     use std::io::Write;
     match kind {

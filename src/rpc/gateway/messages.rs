@@ -20,7 +20,7 @@ pub(super) static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
         .expect("invariant: the descriptors were compiled with the messages")
 });
 
-/// Converts the JSON of a message inside a request. `name` is the full name of `M`.
+/// Converts a message that is nested in a request from JSON to protobuf. `name` is the full protobuf name of `M`.
 pub(super) fn read_inner<M: Message + DeserializeOwned>(
     name: &str,
     json: &[u8],
@@ -31,7 +31,7 @@ pub(super) fn read_inner<M: Message + DeserializeOwned>(
     })
 }
 
-/// Converts JSON that `pbjson` has rejected with `error`, with the more lenient `prost-reflect`.
+/// Converts JSON to protobuf with the lenient `prost-reflect`, after the stricter `pbjson` has rejected it with `error`.
 #[cold]
 pub(super) fn read_again(
     message: MessageDescriptor,

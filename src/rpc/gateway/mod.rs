@@ -65,7 +65,7 @@ pub fn streams_requests(path: &str) -> bool {
     find(path).is_some_and(|route| route.method.streams_requests())
 }
 
-/// The path after `/v3/` or an older prefix. `None` without such a prefix, and for unclean paths, which are redirected.
+/// The path after `/v3/` or an older prefix. `None` without one, or if `path` has `//` or `/.`: unclean paths are redirected.
 fn relative(path: &str) -> Option<&str> {
     let relative = PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))?;
     let is_clean = !path.contains("//") && !path.contains("/.");

@@ -172,13 +172,13 @@ fn in_value(error: &serde_json::Error, begin: usize) -> String {
 #[derive(Default)]
 struct Output {
     bytes: Vec<u8>,
-    /// `(offset, length)` of each protobuf length prefix that is inserted at the end, because only one byte was reserved for it.
+    /// `(offset, length)` of each protobuf length prefix that exceeds its one reserved byte. A final pass inserts them.
     lengths: Vec<(usize, usize)>,
     /// Bytes by which the protobuf output will grow when one-byte placeholders are replaced by longer length prefixes.
     added: usize,
 }
 
-/// A field whose length is not written yet.
+/// A length-delimited protobuf field whose length prefix is not written yet.
 #[derive(Clone, Copy)]
 struct Open {
     /// Offset in the output of the byte that is reserved for this protobuf field's length.

@@ -12,7 +12,7 @@ use urd_proto::etcdserverpb::{
 };
 use urd_store::command::Command;
 
-/// The text of a request in the log is truncated to this many bytes.
+/// The text of a request in a slow-request warning is truncated to this many bytes.
 const BYTES_MAX: usize = 2048;
 
 pub(super) fn of_command(command: &Command) -> String {

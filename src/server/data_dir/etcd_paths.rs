@@ -56,7 +56,8 @@ pub fn block_etcd(data_dir: &Path) -> io::Result<()> {
     fs::create_dir_all(data_dir.join(MEMBER).join("snap/.touch"))
 }
 
-/// Creates the missing paths that scripts for etcd expect in `member`. Nothing is synced, since each start creates them again.
+/// Creates the missing paths that scripts for etcd expect under `member/`. Nothing is synced, since each start creates them
+/// again.
 pub fn fill(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
     if data(data_dir).is_some() {
         return Ok(());
@@ -65,7 +66,8 @@ pub fn fill(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
     block_etcd(data_dir)?;
     let (database, log) = (member.join("snap/db"), member.join("wal"));
     if !database.is_symlink() {
-        // Replace `snap/db` by a symlink to Urd's checkpoint. Data of etcd were ruled out, so a file there is only a copy of it.
+        // Replace `snap/db` by a symlink to Urd's checkpoint. The directory has no data of etcd, so a file there can only be a
+        // copy of the checkpoint.
         fs::remove_file(&database).ok();
         symlink(to_checkpoint(), database)?;
     }

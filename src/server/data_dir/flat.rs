@@ -42,8 +42,8 @@ pub enum Layout {
 impl Layout {
     pub(super) fn of(data_dir: &Path) -> Result<Self, DataDirError> {
         let path = data_dir.join(IDENTITY);
-        // After the move to `member/urd`, `identity.json` and `tree` are symlinks. Test both: an earlier release that rewrites
-        // `identity.json` in another format replaces that symlink by a regular file.
+        // Once an earlier release's files have moved to `member/urd`, `identity.json` and `tree` are symlinks. Test both: an
+        // earlier release that rewrites `identity.json` in another format replaces that symlink by a regular file.
         if path.is_symlink() || !path.is_file() || is_linked(data_dir) {
             return Ok(Self::Current);
         }
@@ -67,7 +67,7 @@ pub fn data(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
     Some(log).filter(|log| has_log(log) && !contains(log, wal_dir))
 }
 
-/// Whether `name` in `data_dir` is a link or a marker that was left when the files moved to `member/urd`.
+/// Whether `name` in `data_dir` is a symlink, or the placeholder `identity.json`, left by moving the files to `member/urd`.
 pub fn is_left(data_dir: &Path, name: &str) -> bool {
     let path = data_dir.join(name);
     match fs::read_link(&path) {

@@ -30,8 +30,8 @@ pub struct CompactionHashes {
 }
 
 impl CompactionHashes {
-    /// Checks whether `view`, which is being published and has `bytes` of data, has a new compaction. If so, a thread on one of
-    /// `cpus` hashes it.
+    /// If `view`, which is being published, has a new compaction, a thread on one of `cpus` computes the `HashKV` of the
+    /// compacted revision. Skipped if the store's size, `bytes`, exceeds `BYTES_MAX`.
     pub fn hash_if_compacted(&self, view: &View, bytes: u64, cpus: &[usize]) {
         let Revision(compacted) = view.compacted();
         // Hash only a new compaction, and never revision 0, which in a `HashKV` request means the newest revision.

@@ -109,7 +109,7 @@ async fn await_majority(shard: &Shard, transport: &Transport, view: &View) {
     }
 }
 
-/// Waits until this member has caught up with a leader, and returns its data.
+/// Waits until this member has caught up with a leader, and returns this member's newest published view.
 async fn current_view(shard: &Rc<Shard>) -> View {
     loop {
         let has_joined = {
@@ -155,8 +155,8 @@ async fn compare(Comparer { shard, transport, hasher }: &Comparer, view: &View) 
             }
         }
     }
-    // If no peer has a matching hash, also compare with each lagging peer at that peer's revision. This member's revision may be
-    // higher only because it was restored from a different backup.
+    // If no peer has a matching hash, also compare with each lagging peer at that peer's revision. The peers may only seem to
+    // lag, if this member was restored from a different backup with a higher revision.
     for (member, reached) in lagging.into_iter().filter(|_| tally.same == 1) {
         if let Ok(own) = hasher.hash(view.clone(), reached).await
             && hash_of(transport, member, own, timeout).await.is_some_and(|hash| hash != own.hash)

@@ -12,7 +12,7 @@ use crate::system::certificate::own_certificate;
 pub const DIRECTORY: &str = "fixtures";
 
 pub struct Certificates {
-    /// The certificate and key for connections of clients. `None` if no address for clients uses TLS.
+    /// The server certificate that this member presents to clients, and its key. `None` if no address for clients uses TLS.
     pub client: Option<Arc<Identity>>,
     /// The TLS settings for connections with peers. Needed even if this member's peer URLs use no TLS, since a peer's may.
     pub peer: Arc<Identity>,

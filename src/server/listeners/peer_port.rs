@@ -33,7 +33,7 @@ struct PeerPort {
     handshakes: Cell<usize>,
 }
 
-/// Accepts connections on peer addresses until the tasks are cancelled.
+/// Spawns a task for each peer listener, which accepts connections until it is cancelled.
 pub fn accept_all(
     listeners: Vec<Listening>,
     transport: &Rc<Transport>,
@@ -79,7 +79,7 @@ impl PeerPort {
                                  (`member update` changes it)";
                 self.transport.serve(Stream::Plain(stream), Some(objection.to_owned()));
             }
-            // Pass TLS on an address without TLS to the HTTP server too, which rejects it as it does on a client port.
+            // The HTTP server also gets TLS connections to a plaintext peer port, and rejects them as it does on a client port.
             (Protocol::Http, _) | (Protocol::Tls, None) => {
                 if let Some(frontend) = &self.frontend {
                     frontend.serve(stream, self.options.clone()).await;

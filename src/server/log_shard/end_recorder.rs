@@ -16,7 +16,8 @@ use crate::server::data_dir::log_end::LogEndFile;
 pub struct EndRecorder {
     /// The log position that was last sent to the thread that writes the file `log-end`.
     sent: Position,
-    /// The writing thread and its channel. `None` if the file cannot be written, as on a full disk: the member runs anyway.
+    /// The thread that writes the file `log-end`, and its channel. `None` if the file cannot be written, as on a full disk: the
+    /// member runs anyway.
     thread: Option<(Sender<Position>, JoinHandle<()>)>,
 }
 

@@ -20,7 +20,7 @@ use crate::system::memory_pressure::Prefetcher;
 pub struct Inbox {
     events: RefCell<VecDeque<Event<runtime::Disk>>>,
     signal: Signal,
-    /// Whether the log shard's executor has served a `Range` request since the member last asked.
+    /// Set when the log shard's executor serves a `Range` request. The member reads and clears it in each pass.
     pub has_served_reads: Cell<bool>,
     /// Requests of peers that wait for the member's response.
     tickets: RefCell<Slab<oneshot::Sender<PeerResponse>>>,

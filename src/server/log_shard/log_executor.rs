@@ -293,7 +293,7 @@ async fn connect_shards(own: &Rc<Frontend>, inbox: &Rc<Inbox>, ends: Vec<LogEnd>
     ports.into()
 }
 
-/// Accepts connections of clients until the tasks are dropped, and hands each one to a shard.
+/// Starts a task per listener that accepts client connections and hands each to a shard. Dropping the tasks stops accepting.
 fn accept_clients(
     listeners: Vec<Listening>,
     ports: &Rc<[Port]>,

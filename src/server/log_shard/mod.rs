@@ -101,8 +101,9 @@ impl Heartbeat {
 
 /// Runs the log shard's loop until `stop` is set, every shard has drained and nothing is in flight; then closes the log.
 ///
-/// `tick` is the heartbeat interval. `on_ready` is called once the member can serve clients and `is_checked` is set. `on_stop`
-/// is called once, when `stop` is set or this member was removed from the cluster.
+/// `tick` is the heartbeat interval. `on_ready` is called once the member can serve clients and the initial corruption
+/// check has passed or is skipped (`is_checked`).
+/// `on_stop` is called once, when `stop` is set or this member was removed from the cluster.
 ///
 /// # Errors
 /// The member cannot go on, for example after a failed write to its log.

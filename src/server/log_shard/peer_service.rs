@@ -49,7 +49,7 @@ impl Handler for PeerService {
             (Some(Kind::Members), _) => self.list_members(&body),
             (Some(Kind::Rejoin), _) => match &self.rejoins {
                 Some(rejoins) => {
-                    // Serve the rejoin in a detached task, so that its membership changes complete if the requester gives up.
+                    // Detach the `--auto-rejoin` task, so that its membership changes complete even if the requester gives up.
                     let (rejoins, (sender, response)) = (Rc::clone(rejoins), oneshot::channel());
                     runtime::spawn_local(async { drop(sender.send(rejoins.respond(body).await)) })
                         .detach();

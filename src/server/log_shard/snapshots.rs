@@ -187,7 +187,7 @@ async fn stream(
             runtime::sleep(pace.pause(took, sent, inbox.log.get()).min(spare)).await;
         }
         begun = Some(Instant::now());
-        // Read on the disk's thread, so that the log shard does not wait for pages that are not in memory.
+        // Read the snapshot's next chunk on another thread, so that the log shard does not wait for the disk.
         let read = move || {
             let chunk = source.next_chunk();
             (source, chunk)

@@ -268,7 +268,7 @@ impl World for ServerWorld {
 }
 
 impl ServerWorld {
-    /// Notifies the shards that have watchers and have not been notified already.
+    /// Notifies each shard with affected v3 or v2 watchers that a new view is published, unless its last notice is still pending.
     fn notify_watchers(&self, has_news: bool, has_v2_news: bool) {
         for (watching, port) in self.shared.watching.iter().zip(self.ports.iter()) {
             let is_wanted = (has_news && watching.has_watchers.load(SeqCst))

@@ -9,7 +9,7 @@ use crate::server::log_shard::inbox::Inbox;
 pub enum Uplink {
     /// This shard is on the log shard's executor.
     Local(Rc<Inbox>),
-    /// This shard is on another executor, and sends through a channel.
+    /// The sending shard is not on the log shard's executor, so it uses a channel.
     Mesh(Rc<Outbox<ToLog>>),
 }
 

@@ -36,7 +36,7 @@ pub struct Poll {
 /// Collects the members' hashes of `revision`. `None` if this member has no hash of it.
 pub async fn poll(comparer: &Comparer, view: &View, revision: i64) -> Option<Poll> {
     let Comparer { shard, transport, hasher } = comparer;
-    // Compare nothing during a migration from etcd, in which data change without a new revision.
+    // Do not compare the members' hashes during a migration from etcd, in which data change without a new revision.
     view.mirror().is_none().then_some(())?;
     let (begun, id) = (Instant::now(), shard.shared().identity.member);
     let own = hasher.hash(view.clone(), revision).await.ok()?;

@@ -43,9 +43,9 @@ fn with_urls<'a>(
     members.find(|member| url::are_equivalent(&member_list::peer_urls(member), urls))
 }
 
-/// At a start without data, asks the leader to replace the member with the same name and peer URLs by a new one. Returns the
-/// member list and the new id, or `None` if there is no such member or no response. `first` is the id that this member would
-/// have as an initial member of a new cluster.
+/// At a start without data, asks the leader to replace this member's former membership, found by name and peer URLs, by a new
+/// one. Returns the member list and the new id, or `None` if there is no such membership or no response. `first` is the id that
+/// this member would have as an initial member of a new cluster.
 ///
 /// # Errors
 /// A signal has ended the wait for the leader's consent.
@@ -100,7 +100,8 @@ impl Rejoins {
         Self { shard: Rc::clone(shard), transport, removed, turn }
     }
 
-    /// Replaces a member that has lost its data with a learner, at its request. Returns the new member list, or why it refuses.
+    /// Handles the rejoin request of a member that has lost its data: replaces that member with a learner. Returns the new member
+    /// list, or the reason for refusing the request.
     pub async fn respond(self: Rc<Self>, body: Bytes) -> Result<Bytes, String> {
         let _turn = self.turn.try_lock().map_err(|_| "it replaces a member now")?;
         let new = Member::decode(body).map_err(|error| error.to_string())?;

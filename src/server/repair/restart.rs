@@ -46,7 +46,7 @@ pub enum Cause {
     Differs,
 }
 
-/// State that earlier processes pass on when the member restarts for a repair.
+/// State that this process inherits from its predecessor when the member restarts itself for a repair.
 #[derive(Debug, Default)]
 pub struct Origin {
     /// Number of restarts since the member last served clients.
@@ -168,7 +168,8 @@ fn execute() {
     thread::sleep(LAST_LINES);
     let mut arguments = env::args_os();
     let name = arguments.next().unwrap_or_default();
-    // Prefer the binary's path: `/proc/self/exe` works even after the binary was replaced, but names the process `exe`.
+    // Restart from the binary's path if it exists. `/proc/self/exe` also works for a replaced binary, but names the process
+    // `exe`.
     let binary = match env::current_exe() {
         Ok(path) if path.exists() => path,
         Ok(_) => "/proc/self/exe".into(),

@@ -241,7 +241,7 @@ fn read(
         Ok(mut reader) => verify(&name, &mut reader).map(|()| reader.offset),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Err(format!("{name} is missing")),
         Err(error) if error.raw_os_error() == Some(libc::EIO) => Err(format!("{name}: {error}")),
-        // Skip the file after other errors, such as a lack of descriptors or memory: they do not show damage.
+        // Only `ENOENT` and `EIO` show damage. Skip a file that fails to open for another reason, such as a lack of descriptors.
         Err(error) => {
             tracing::warn!(%error, "the scrub skips {name}");
             Ok(0)

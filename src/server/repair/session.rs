@@ -67,8 +67,8 @@ fn known_members(config: &Config, identity: &StoredIdentity) -> Vec<Member> {
     Known::read(&config.state_dir()).map_or_else(first, |it| it.members())
 }
 
-/// Records in `HAS_PEERS` whether other members exist to repair files from. If no members are known at all, they do: this member
-/// has joined an existing cluster.
+/// Records in `HAS_PEERS` whether other members exist to repair files from. An empty list of known members counts as having
+/// peers, since it means that this member has joined an existing cluster.
 pub fn count_peers(config: &Config, identity: &StoredIdentity) {
     HAS_PEERS
         .store(known_members(config, identity).len() != 1 && !config.force_new_cluster, SeqCst);

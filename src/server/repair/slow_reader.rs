@@ -33,7 +33,7 @@ impl SlowReader {
         Ok(Self { file: direct.or_else(|_| File::open(path))?, buffer, offset: 0 })
     }
 
-    /// Reads the end of the file, from an aligned offset.
+    /// Reads the chunk that contains the file's last page. The chunk begins at an aligned offset, as `O_DIRECT` requires.
     pub(super) fn last(&mut self) -> io::Result<Vec<u8>> {
         let begin = self.file.metadata()?.len().saturating_sub(PAGE_BYTES);
         let begin = begin - begin % READ_BYTES as u64;

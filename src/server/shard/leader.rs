@@ -40,7 +40,7 @@ impl LeaderWatch {
         self.known.get()
     }
 
-    /// Waits until the leader is lost.
+    /// Waits until no leader has been known for three election timeouts.
     pub(super) fn lost(&self) -> impl Future<Output = ()> + 'static + use<> {
         let mut is_lost = self.is_lost.subscribe();
         async move {

@@ -250,7 +250,7 @@ impl Shard {
         }
     }
 
-    /// Sends the events of a newly published state to watchers.
+    /// Wakes the task that sends the events of a newly published view to this shard's watchers.
     pub fn wake_watchers(&self) {
         self.news.set();
     }

@@ -73,7 +73,7 @@ pub struct Shared {
     pub progress: Progress,
     /// The key prefixes and clients with the most requests, if the web console is enabled.
     pub busiest: Option<Arc<Busiest>>,
-    /// Reports of the other members, for the console.
+    /// The newest status report of each member, for the web console.
     pub member_reports: MemberReports,
     /// Request rates and put latencies of the last hour, if the web console is enabled.
     pub samples: Samples,

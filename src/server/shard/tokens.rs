@@ -19,8 +19,8 @@ pub fn after(changes: Vec<Change>, auth: &Auth, now: Instant) -> (Arc<[Arc<Simpl
                     tokens.push(Arc::new(SimpleToken::new(Secret(token), user, hash, now)));
                 }
             }
-            // The user was deleted or has a new password. A token is valid while its stored password hash is the user's. Tokens
-            // created earlier in this loop already store the newest hash, so they must be dropped explicitly.
+            // The user was deleted or has a new password. Older tokens become invalid because they store an outdated password
+            // hash. Tokens from logins in the same list of changes store the newest hash, so drop those explicitly.
             Change::Logout { user } => tokens.retain(|token| token.user() != &*user),
             Change::Disabled => {
                 tokens.clear();

@@ -17,7 +17,7 @@ use crate::rpc::slow::Stages;
 /// A caller that waits for the outcome of a proposed request.
 pub(super) enum Waiter {
     Call(Box<dyn Respond>),
-    /// A put, a deletion or a transaction.
+    /// The caller of a put, a deletion or a transaction of the v3 API.
     Write(Box<dyn Reply>),
     /// The caller of a write through the v2 API.
     V2(oneshot::Sender<V2Response>),

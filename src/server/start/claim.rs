@@ -115,7 +115,7 @@ fn of_new_cluster(
     if config.initial_cluster.members.len() == 1 {
         return Ok(fresh);
     }
-    // This member has no data, so refuse to start if a peer reports that it has run before. If no peer responds, go on.
+    // Refuse to start without data if a peer reports that this member has run before. If no peer responds, start anyway.
     match discovery::members(config, certificates, stop) {
         Ok(running) if running.cluster.0 == fresh.cluster_id && running.has_started(own) => {
             Err(RunError::AlreadyBootstrapped(own))

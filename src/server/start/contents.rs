@@ -151,7 +151,7 @@ fn data_in_member(config: &Config) -> Result<Option<PathBuf>, DataDirError> {
     Ok(etcd_paths::data(&config.data_dir).or(of_urd).or(unknown))
 }
 
-/// Names in `member` that neither Urd nor etcd uses.
+/// Names of the files and directories in `DATA/member` that neither Urd nor etcd uses.
 fn unknown_in_member(config: &Config) -> Result<Vec<String>, DataDirError> {
     let member = config.data_dir.join(MEMBER);
     let mut found = entries(&member)?;

@@ -36,7 +36,7 @@ impl EarlyProbes {
         cpus: &[usize],
         stop: &Stop,
     ) -> Option<Self> {
-        // Use the last CPU, since the log shard is busy on the first one.
+        // Answer health probes on the member's last CPU, since the log shard is busy on the first one.
         let (cpu, stop) = (*cpus.last().filter(|_| !listeners.is_empty())?, stop.clone());
         let start = || -> io::Result<Self> {
             let listeners =

@@ -110,7 +110,7 @@ fn difference(config: &Config, stored: &StoredIdentity) -> Option<Difference> {
     Some(if first == given { Difference::Token } else { Difference::Members { given, first } })
 }
 
-/// Members in the form of `--initial-cluster`, ascending.
+/// Formats `members` as a value of `--initial-cluster`, with the `name=URL` pairs sorted as text.
 fn as_flag(members: &[InitialMember]) -> String {
     let parts = members.iter().flat_map(|InitialMember { name, peer_urls, .. }| {
         peer_urls.iter().map(move |url| format!("{name}={url}"))

@@ -88,7 +88,7 @@ impl NewMember {
     /// Creates and locks the temporary directory in which the data directory is built.
     ///
     /// # Errors
-    /// One of the directories has files, or another process is building there.
+    /// `--data-dir` or `--wal-dir` has files, or another process is building there.
     pub fn begin(target: Target) -> Result<Self, Error> {
         check_place(&target.data_dir, target.wal_dir.as_deref())?;
         let place = &target.data_dir;
@@ -96,7 +96,7 @@ impl NewMember {
         let building = match [&place.join(MEMBER), place].into_iter().find(|path| path.exists()) {
             Some(existing) => existing.join(".incomplete"),
             None => {
-                // Collect the components to drop a trailing slash before the suffix is added.
+                // Drop a trailing slash from the data directory's path before `.incomplete` is appended.
                 let mut name = place.components().collect::<PathBuf>().into_os_string();
                 name.push(".incomplete");
                 PathBuf::from(name)

@@ -207,7 +207,7 @@ impl<'a> TakeOver<'a> {
         free_bytes(&self.files.member).checked_sub(self.reserve()).ok_or_else(|| self.no_space())
     }
 
-    /// Bytes that must stay free in the data directory.
+    /// Bytes that the conversion of etcd's data must leave free on the data directory's disk, for Urd's log and checkpoints.
     fn reserve(&self) -> u64 {
         let log = self.config.wal_dir.as_deref().and_then(device);
         let is_log_apart = log.is_some() && log != device(&self.files.member);
@@ -219,7 +219,7 @@ impl<'a> TakeOver<'a> {
         self.files.remove_building().ok();
         let path = self.files.member.clone();
         let (free, needed) = (free_bytes(&path), self.database.database_bytes() + self.reserve());
-        // The size of etcd's database underestimates Urd's need for many small keys, so make `needed` exceed `free` in any case.
+        // With many small keys, Urd's files are larger than etcd's database. Never report a `needed` that would fit in `free`.
         Error::NoSpace { path, free, needed: needed.max(free + self.reserve()) }
     }
 }

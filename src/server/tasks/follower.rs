@@ -85,8 +85,8 @@ impl Member for Link {
     }
 }
 
-/// Starts the thread that copies from etcd, and proposes its changes until the member stops. Snapshots downloaded from etcd are
-/// stored in `directory`.
+/// Starts the thread that copies from etcd, and proposes the copied changes to raft until the member stops. Snapshots downloaded
+/// from etcd are stored in `directory`.
 pub async fn run(shard: Rc<Shard>, client: Client, directory: PathBuf) {
     let (proposals, mut arrived) = mpsc::unbounded_channel();
     let link = Link { shared: Arc::clone(shard.shared()), proposals };

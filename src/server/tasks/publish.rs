@@ -48,7 +48,7 @@ pub async fn run(shard: Rc<Shard>, own: Member) {
                 Ok(Err(status)) => {
                     tracing::warn!("cannot publish name and URLs yet: {}", status.message);
                 }
-                // The proposal was dropped because the member is stopping, so give up.
+                // The member is stopping, and has dropped the proposal of its name and client URLs, so give up.
                 Err(_) => return,
             }
         }

@@ -116,7 +116,7 @@ impl<'a> Permit<'a> {
 
     /// Checks that the caller may do `operation` on every key that is attached to the lease.
     fn lease(&self, id: LeaseId, operation: Operation) -> Result<(), Rejected> {
-        // A caller with the role `root` passes, even with an outdated auth revision.
+        // A caller with the role `root` may use any lease, even with an outdated auth revision.
         if id == Lease::NONE || self.auth.check_root(self.caller).is_ok() {
             return Ok(());
         }

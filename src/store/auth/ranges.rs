@@ -80,7 +80,7 @@ impl Ranges {
         end.is_after(key).then_some(end)
     }
 
-    /// Whether the set covers all keys of a request's range. If `range_end` is empty, or the range has no keys, `key` decides.
+    /// Whether these permitted ranges cover a request's whole range. If `range_end` or the range is empty, only `key` is checked.
     pub(super) fn contains(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.end_at(key).is_some_and(|end| match range_end {
             [] => true,

@@ -188,7 +188,7 @@ pub struct Changes {
     /// The revision up to which the source must already be copied ([`Mirror::revision`]) for these key changes to apply.
     #[prost(int64, tag = "1")]
     pub after: i64,
-    /// The changes, in the order of revisions and sub-revisions.
+    /// Key changes from the source cluster, in the order of revisions and sub-revisions.
     #[prost(message, repeated, tag = "2")]
     pub changes: Vec<Change>,
     /// The source etcd's newest revision, as last reported to this cluster's leader.
@@ -197,7 +197,7 @@ pub struct Changes {
     /// Position of this entry, from 0, among those that carry one revision that is too large for a single entry.
     #[prost(uint32, tag = "4")]
     pub part: u32,
-    /// The revision continues in the next entry. Readers see it once it is complete.
+    /// Whether the next raft entry has more changes of the same source revision. Readers see a revision only once it is complete.
     #[prost(bool, tag = "5")]
     pub has_more: bool,
     /// A fragment of an encoded [`Changes`] with uncompressed values, used when a single key change is too large for one raft
@@ -258,7 +258,8 @@ pub struct Leases {
     /// The source cluster's leases to create or update in the copy.
     #[prost(message, repeated, tag = "1")]
     pub set: Vec<Lease>,
-    /// Ids of leases that the source no longer has. One that still has keys here stays until a later step repeats it.
+    /// Ids of leases that the source no longer has. A lease that still has keys in the copy stays until a later step lists it
+    /// again.
     #[prost(int64, repeated, tag = "2")]
     pub gone: Vec<i64>,
 }
@@ -282,7 +283,7 @@ pub struct Users {
     pub is_enabled: bool,
     #[prost(uint64, tag = "2")]
     pub revision: u64,
-    /// The users, with their password hashes.
+    /// The source cluster's users, with their password hashes.
     #[prost(message, repeated, tag = "3")]
     pub users: Vec<authpb::User>,
     #[prost(message, repeated, tag = "4")]

@@ -96,7 +96,7 @@ impl Stream {
         }
     }
 
-    /// The next chunk, or `None` after the last one. It may wait for the disk, so do not call it on a shard.
+    /// The snapshot's next chunk, or `None` after the last one. This method may wait for the disk, so do not call it on a shard.
     ///
     /// # Errors
     /// A file of this member is damaged.

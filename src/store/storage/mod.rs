@@ -20,7 +20,7 @@ pub async fn open<D: Disk>(disk: &D, free_bytes: u64) -> Result<Engine, Failure>
     if !urd_engine::is_tree(disk).await? {
         return urd_engine::open(disk).await;
     }
-    // Remove the engine files that an interrupted conversion may have left.
+    // Remove the engine files that an interrupted conversion from or to an earlier release's B+tree may have left.
     urd_engine::remove_files(disk).await?;
     let mut warnings = Vec::new();
     let tree = tree::open(disk, CHECKPOINT_FILE, &mut warnings).await?;

@@ -77,7 +77,7 @@ impl<D: Disk> Import<D> {
     pub async fn discard(self) {
         match self.stream {
             Some(Stream::Files(import)) => import.discard().await,
-            // An error is ignored: the next start removes the file.
+            // Ignore a failure to remove the partly received snapshot: the next start removes it.
             Some(Stream::Tree(_)) => drop(urd_engine::remove(&self.disk, TREE_FILE).await),
             None => {}
         }

@@ -35,7 +35,7 @@ pub(super) const RUN_BYTES_MAX: usize = 64 << 20;
 /// Page ids that a received tree must leave unused, for the bitmap of free pages at the end of the file.
 const PAGES_RESERVED: u64 = 1 << 14;
 
-/// Damage in a page, or in the stream's framing: header, chunk numbers and end.
+/// Damage in a received snapshot: in one of its pages, or in its header, chunk numbers or trailer.
 #[derive(Debug, thiserror::Error)]
 enum Wrong {
     #[error(transparent)]
@@ -207,7 +207,7 @@ fn check_end(found: &[u8], pages: u64, mut checksum: crc32fast::Hasher) -> Resul
 /// Encodes the bitmap of free pages, with no page marked as free. It begins at page `free`, after the tree's last page.
 pub(super) fn full_set(free: PageId, version: u64) -> Vec<u8> {
     let bytes = |end: u64| 8 * end.div_ceil(u64::from(u64::BITS));
-    // The bitmap needs bits for its own pages too, so its length is computed twice.
+    // The bitmap of free pages needs bits for its own pages too: compute its length first without them, then with them.
     let len = |end| usize::try_from(bytes(end)).expect("invariant: below PAGES_MAX");
     let len = len(free.0 + run_pages(len(free.0)) as u64 + 1);
     let mut pages = Vec::new();

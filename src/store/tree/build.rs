@@ -16,7 +16,7 @@ use super::page::{
 };
 use super::run::write_run;
 
-/// The tree version that is written into every page of a newly built file.
+/// Each page records the version of the copy-on-write tree in which it was written. All pages of a newly built file get this one.
 const VERSION: u64 = 1;
 
 pub(crate) struct Build {

@@ -17,7 +17,7 @@ impl Damage {
     }
 }
 
-/// The expected and the found content of a failed check. `Mismatch::at` adds the id of the damaged page.
+/// The expected and the actual value, as text, when verifying the tree's data fails. `Mismatch::at` adds the damaged page's id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected}, found {found}")]
 pub(super) struct Mismatch {
@@ -36,7 +36,7 @@ impl Mismatch {
     }
 }
 
-/// Returns [`Damage`] with `$page`, `$expected` and `$found` from the enclosing function, unless `$holds`.
+/// If `$holds` is false, makes the enclosing function return a [`Damage`] error built from `$page`, `$expected` and `$found`.
 macro_rules! ensure {
     ($holds:expr, $page:expr, $expected:expr, $found:expr) => {
         if !$holds {

@@ -70,7 +70,7 @@ impl Map {
     /// The B+tree's leaf or branch in page `id`. The caller must have verified that page.
     #[allow(unsafe_code)]
     pub(super) fn node(&self, id: PageId) -> &Node {
-        // SAFETY: `Node` is a transparent wrapper of exactly these bytes.
+        // SAFETY: `Node` is a transparent wrapper of `[u8; BODY_BYTES]`, the type that the pointer is cast from.
         unsafe { &*std::ptr::from_ref(self.header(id).0).cast::<Node>() }
     }
 
@@ -91,7 +91,7 @@ impl Map {
         Err(Mismatch::new(expected, format!("kind {kind}")).at(id))
     }
 
-    /// Appends the node or overflow pages at `id` to `out`, with the trailer. Fails if they are damaged, or of another type.
+    /// Appends the node or overflow pages at `id` to `out`, with the trailer. Fails if they are damaged, or do not match `shape`.
     pub(super) fn copy(&self, shape: Shape, id: PageId, out: &mut Vec<u8>) -> Result<(), Damage> {
         self.verify_as(shape, id)?;
         out.extend_from_slice(self.pages(id, self.header(id).pages()));

@@ -114,7 +114,7 @@ impl Node {
         u64_at(&self.bytes, SUM_AT)
     }
 
-    /// The version of the tree in which this page was written.
+    /// The value of the tree's publication counter (`Meta::version`) when this page was written.
     #[inline]
     pub(super) fn version(&self) -> u64 {
         u64_at(&self.bytes, VERSION_AT)
@@ -171,7 +171,7 @@ impl Node {
         Head::read(&self.bytes, slot_at(index) + SLOT_HEAD_AT)
     }
 
-    /// The first cell whose key is compared. A branch's first key is empty and means "from the beginning".
+    /// The index of the first cell with a real key: 0 in a leaf, 1 in a branch, whose empty first key means "from the beginning".
     #[inline]
     fn first_compared(&self) -> usize {
         match self.kind() {

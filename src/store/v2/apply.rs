@@ -19,7 +19,7 @@ use crate::work::{self, spend};
 
 /// A node whose expiration is before this time (the year 2000, in Unix nanoseconds) never expires, as in etcd.
 const EXPIRATION_MIN: i64 = 946_684_800 * 1_000_000_000;
-/// Nodes whose names are in memory at once while a directory is removed.
+/// A v2 directory's contents are removed in groups of this many nodes, which bounds the memory for their names.
 const REMOVED_PER_ROUND: usize = 256;
 
 /// Path of a node that is stored beside v2's users and roles. Its value is [`AUTH_IS_ENABLED`] while v2's authentication is on.

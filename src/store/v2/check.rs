@@ -27,7 +27,7 @@ pub(crate) fn is_sound(key: &[u8], value: &[u8]) -> bool {
 }
 
 impl View {
-    /// A hash of all v2 data, equal on all members at the same log index. The time is proportional to the data.
+    /// A hash of all v2 data, equal on all members at the same log index. Computing it takes time proportional to their size.
     pub fn v2_hash(&self) -> u32 {
         let records =
             self.snapshot().cursor_at(keys::EXPIRING).take_while(|(key, _)| keys::is_sound(key));

@@ -41,7 +41,7 @@ pub(super) fn content(directory: &[u8]) -> Vec<u8> {
 
 /// The exclusive upper bound of the keys of a node and its contents, given the node's key.
 pub(super) fn after(node: &[u8]) -> Vec<u8> {
-    // No other node has this bound as its key: `SEPARATOR + 1` is the escape byte, and no key ends with an incomplete escape.
+    // The result is no node's key: `SEPARATOR + 1` is the escape byte, and no key ends with an incomplete escape.
     [node, &[SEPARATOR + 1]].concat()
 }
 

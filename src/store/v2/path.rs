@@ -4,7 +4,7 @@ use std::fmt;
 
 use urd_base::limits;
 
-/// The prefix of the paths that store v2's users and roles. Clients cannot name those, since their paths begin with a slash.
+/// The prefix of the paths that store v2's users and roles. Clients cannot name those, since a client's path begins with a slash.
 pub(super) const AUTH: &str = "2";
 
 /// The normalized absolute path of a v2 key or directory. The paths that store users and roles have the prefix [`AUTH`].

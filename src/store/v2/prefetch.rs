@@ -10,12 +10,12 @@ use crate::view::View;
 /// Cost of one look-up in a prefetch's byte budget.
 const LOOKUP_COST_BYTES: usize = 64;
 
-/// Reads the pages that applying `request` would read, within `budget`.
+/// Prefetches the pages that applying `request` would read. Stops after about `budget` bytes of records.
 pub(crate) fn prefetch(view: &View, request: &V2Request, budget: usize) {
     Prefetch { view, budget, spent: 0 }.request(request);
 }
 
-/// Reads the pages that the removal of expired nodes needs, within `budget`.
+/// Prefetches the pages that the removal of expired v2 nodes would read. Stops after about `budget` bytes of records.
 pub(crate) fn prefetch_expiry(view: &View, request: &Expiry, budget: usize) {
     Prefetch { view, budget, spent: 0 }.expiry(request);
 }

@@ -80,7 +80,7 @@ impl Record {
         buffer.put_slice(&self.value);
     }
 
-    /// The node in a response at time `now`, without a directory's contents.
+    /// Converts this record to the node of a v2 response, with its remaining TTL at `now` and without a directory's contents.
     pub(super) fn node(&self, key: &str, now: i64) -> Node {
         Node {
             key: key.to_owned(),

@@ -27,18 +27,18 @@ pub(crate) struct Common {
     /// Print full floating point precision
     #[arg(long, global = true)]
     pub(crate) precise: bool,
-    /// Print a line of comma-separated figures for every second
+    /// Print the latencies and the throughput of every second, as comma-separated values
     #[arg(long, global = true)]
     pub(crate) sample: bool,
-    /// Connect only to the leader, which any endpoint finds in the list of members
+    /// Connect only to the leader. It is looked up in the member list, so --endpoints may name any member
     #[arg(long, global = true)]
     pub(crate) target_leader: bool,
-    /// Continue when members fail. A request whose error another member would not give is sent again on a new
-    /// connection (with --target-leader to the new leader, otherwise to the next endpoint). These errors are counted
-    /// separately. Endpoints may also be down at the start. Only for put, range and kubernetes
+    /// Continue when members fail. After a transient error, such as a lost connection, a request is sent again on a new
+    /// connection (with --target-leader to the new leader, otherwise to the next endpoint). These errors are counted separately.
+    /// Endpoints may also be down at the start. Only for put, range and kubernetes
     #[arg(long, global = true)]
     pub(crate) survive_failover: bool,
-    /// Timeout for connecting, also again; 0 means 5s
+    /// Timeout for connecting or reconnecting to an endpoint; 0 means 5s
     #[arg(long, global = true, default_value = "0", value_parser = duration)]
     dial_timeout: Duration,
     /// Output format
@@ -47,7 +47,7 @@ pub(crate) struct Common {
     /// Threads that generate load; one suffices for some hundred thousand requests per second
     #[arg(long, global = true, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub(crate) threads: u32,
-    /// Without effect
+    /// Accepted but ignored; a value other than 0 prints a warning
     #[arg(long, global = true, hide = true, default_value = "0", value_parser = duration)]
     pub(crate) spin: Duration,
     /// Seed of random keys and values
@@ -63,7 +63,7 @@ pub(crate) struct Common {
     /// Password of --user, which then has only the name
     #[arg(long, global = true)]
     password: Option<Secret>,
-    /// Client certificate, PEM
+    /// TLS client certificate to present to the endpoints, PEM
     #[arg(long, global = true, value_name = "FILE")]
     cert: Option<PathBuf>,
     /// Private key of --cert, PEM
@@ -101,7 +101,7 @@ pub(crate) struct PutArgs {
     /// Number of revisions that a compaction keeps
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(i64).range(0..))]
     pub(crate) compact_index_delta: i64,
-    /// Print the server's hash over all keys after the run, and its duration
+    /// After the run, print the server's hash over all keys, and how long hashing took
     #[arg(long)]
     pub(crate) check_hashkv: bool,
 }

@@ -36,7 +36,7 @@ pub(crate) enum WorkloadArgs {
     /// Benchmark watch: creates watchers, then puts the watched keys
     ///
     /// The report has the creations, one after the other on each stream; the puts; the events, with the delay from the
-    /// put's response to the event's arrival (0 if the event came first); and the same from the time the put was due
+    /// put's response to the event's arrival (0 if the event came first); and the events' delay from the time the put was due
     /// (event-from-put). Every watcher must get every event once, in order.
     Watch(watch::WatchArgs),
     /// Benchmark watch latency: one put at a time, until all watchers have its event
@@ -67,9 +67,9 @@ pub(crate) enum WorkloadArgs {
     /// Benchmark a mix of the calls of Kubernetes' API servers
     ///
     /// Objects are created, updated and deleted by transactions that compare one mod revision, and read the object if
-    /// it differs. Lists are pages at the revision of the first one. Watchers with previous values and progress
-    /// notifications follow the prefix. They must get every event once, in order. Event objects share leases of an
-    /// hour.
+    /// that revision differs. A list reads all its pages at the revision of its first page. Watchers with previous values
+    /// and progress notifications watch --prefix. They must get every event once, in order. Event objects share leases
+    /// of an hour.
     Kubernetes(kubernetes::KubernetesArgs),
 }
 

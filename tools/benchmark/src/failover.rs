@@ -96,7 +96,7 @@ impl Served {
     }
 }
 
-/// Addresses and settings for connections to other members.
+/// The endpoints and settings with which `--survive-failover` reconnects after a member has failed.
 #[derive(Clone, Debug)]
 pub(crate) struct FailoverPlan {
     /// All endpoints to which a connection may fail over, including those that have no connection at the start.
@@ -119,7 +119,7 @@ impl Failover {
         Failover { plan, leader: RefCell::default(), asking: Cell::new(false) }
     }
 
-    /// Tries once to connect: to the leader with `--target-leader`, else to the endpoint that follows `dial`'s in the list.
+    /// Tries once to connect: to the leader with `--target-leader`, else to the endpoint after `dial`'s in `plan.places`.
     pub(crate) async fn connect<T>(
         &self,
         dial: &Dial,

@@ -15,7 +15,7 @@ pub(crate) fn check_key_size(key_size: u32, space: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// The key of `number`, with `size` bytes. Check the size with [`check_key_size`].
+/// Builds a key: `number` as a varint, padded with zeros to `size` bytes. Check the size with [`check_key_size`].
 pub(crate) fn key(number: u64, size: u32) -> Bytes {
     let (bytes, length) = varint(number);
     let mut key = vec![0; size as usize];

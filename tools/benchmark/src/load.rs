@@ -309,7 +309,7 @@ impl Load {
         }
     }
 
-    /// Reconnects to the server that the failover chooses. `None` if the run ends first; an error if no server responds.
+    /// Reconnects connection `nth` for `--survive-failover`. `None` if the run ends first; an error if no server responds.
     async fn elsewhere(
         &self,
         failover: &Failover,

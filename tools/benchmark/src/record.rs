@@ -26,7 +26,7 @@ pub(crate) struct Record {
     pub(crate) latencies: Option<Latencies>,
 }
 
-/// Results of one kind of request or step.
+/// Latencies and errors of one kind of measured operation, such as `txn-put` or `lease-grant`.
 pub(crate) struct Kind {
     histogram: Histogram<u64>,
     errors: u64,

@@ -42,7 +42,7 @@ pub fn send(
     })
 }
 
-/// A path with percent-encoding.
+/// Percent-encodes the path of a URL. Slashes are kept.
 pub fn escape_path(path: &str) -> String {
     escape(path, |byte| b"-_.~/$&+,:;=@".contains(&byte))
 }

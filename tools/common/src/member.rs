@@ -128,8 +128,7 @@ impl Member {
         io::Error::other(format!("{}: {reason}\n{log}", self.name))
     }
 
-    /// Sends SIGKILL and waits for the end. Returns the time of the signal: the kernel takes a while to free the
-    /// memory.
+    /// Sends SIGKILL and waits for the process to exit. Returns the time of the signal, since freeing its memory delays the exit.
     pub fn kill(&mut self) -> Instant {
         self.signal(Signal::KILL);
         let killed = Instant::now();

@@ -20,7 +20,7 @@ pub fn latency_histogram() -> Histogram<u64> {
         .expect("invariant: constant bounds, the lowest above 0 and the digits below 6")
 }
 
-/// The result of a run.
+/// The settings and results of one benchmark run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Report {
     /// The subcommand of `benchmark` that was run, such as `put`.

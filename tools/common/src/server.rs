@@ -10,14 +10,14 @@ use std::process::{Command, Stdio};
 use crate::http;
 use crate::tls::{ClientTls, HTTP_1};
 
-/// Maximum number of bytes that [`log_end`] reads from the end of a log.
+/// Maximum number of bytes that [`log_end`] reads from the end of a server's output file.
 const LOG_BYTES_READ: u64 = 64 << 10;
 
 /// The path of another binary of the same build: in the running binary's directory, or its parent for a test binary.
 pub fn built(program: &str) -> io::Result<PathBuf> {
     let own = env::current_exe()?;
     let directory = own.parent().unwrap_or(Path::new("/"));
-    // Cargo puts test binaries into `deps`, so a test looks in the parent directory.
+    // Cargo puts test binaries into `deps`, and the other binaries into its parent directory.
     let directory =
         if directory.ends_with("deps") { directory.join("..") } else { directory.into() };
     let path = directory.join(program);
@@ -86,7 +86,7 @@ fn is_healthy(body: &str) -> bool {
     compact.contains(r#""health":"true""#)
 }
 
-/// The last `lines` of a log, from its last 64 KiB. Empty if there is no such file.
+/// The last `lines` lines of a server's output file, from its last 64 KiB. Empty if there is no such file.
 pub fn log_end(log: &Path, lines: usize) -> io::Result<String> {
     let mut file = match File::open(log) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(String::new()),

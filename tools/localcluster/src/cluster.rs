@@ -14,7 +14,7 @@ use urd_tools::tls::{ClientTls, HTTP_2};
 
 pub(crate) const STATE_FILE: &str = "cluster.json";
 pub(crate) const LOCK_FILE: &str = "lock";
-/// The directory of the certificates.
+/// The subdirectory of a local cluster's directory that has the cluster's TLS certificates.
 pub(crate) const TLS_DIR: &str = "tls";
 
 /// The content of `cluster.json`.

@@ -13,7 +13,7 @@ use urd_tools::{members, server};
 
 /// How many of the last lines of a member's log are shown when it fails to start.
 const LOG_LINES_SHOWN: usize = 15;
-/// How long ports may stay in use after the end of a member.
+/// How long to wait for a member's ports to become free: they stay in use for a moment after its previous process has exited.
 const PORTS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The polling interval while waiting for a member's ports to become free, or for started members to become ready.
 const ASK_INTERVAL: Duration = Duration::from_millis(50);

@@ -10,9 +10,9 @@ use urd_tools::server::log_end;
 /// Print a member's log
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The member
+    /// Name of the member whose log is printed
     name: String,
-    /// Only the last lines, from the last 64 KiB at most
+    /// Print only the last N lines, from the log's last 64 KiB at most
     #[arg(short = 'n', long, value_name = "N")]
     lines: Option<usize>,
     /// Print only the log's path

@@ -37,7 +37,7 @@ use std::process::ExitCode;
 #[derive(Debug, Parser)]
 #[command(name = "localcluster", version)]
 struct Cli {
-    /// The cluster's directory
+    /// Directory for the cluster's settings, and its members' data and logs
     #[arg(long, global = true, value_name = "DIR", default_value = "localcluster.urd")]
     dir: PathBuf,
     #[command(subcommand)]
@@ -63,7 +63,7 @@ enum Command {
     /// Resume a paused member with SIGCONT
     Resume(signal::Args),
     Logs(logs::Args),
-    /// Remove the cluster with its data and logs; nothing may run there
+    /// Remove the cluster with its data and logs; all members must be stopped
     Clean,
 }
 

@@ -61,7 +61,7 @@ impl Process {
         }
     }
 
-    /// Sends the signals for `action`. Returns false if the process has already ended.
+    /// Sends this process the Unix signals that carry out `action`. Returns false if the process has already ended.
     pub(crate) fn signal(&self, action: Action) -> Result<bool, String> {
         let failed = |errno: Errno| format!("process {}: {errno}", self.pid);
         let Some(pid) = Pid::from_raw(self.pid) else { return Ok(false) };

@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 // Arguments of `kill`, `pause` and `resume`. A doc comment would become the help text of all three.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The member
+    /// Name of the member
     name: String,
 }
 

@@ -143,8 +143,7 @@ fn server_beside_us() -> Result<PathBuf, Failure> {
     server.map_err(|error| Failure::Refused(format!("{error}, or name a server with --server")))
 }
 
-/// Finds a program by its path, or by its name on the search path. Resolves links, as the kernel reports the resolved
-/// path.
+/// Finds a program by its path, or by its name in `PATH`. Resolves symlinks, so that the result matches `/proc/PID/exe`.
 fn find_server(program: &Path) -> Result<PathBuf, Failure> {
     let by_path = program.components().count() > 1;
     let search = if by_path { None } else { env::var_os("PATH") };

@@ -13,7 +13,7 @@ use urd_tools::members::is_leader;
 const HEADING: [&str; 8] =
     ["NAME", "PID", "STATE", "CLIENT URL", "LEADER", "TERM", "INDEX", "DB SIZE"];
 
-/// Print the process and the status of each member
+/// Print the process id and the status of each member
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Output format

@@ -11,7 +11,7 @@ use urd_tools::flags::seconds;
 // The flags of `stop` and of `restart`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The member; all members by default
+    /// Name of the member, such as infra1; all members by default
     pub(crate) name: Option<String>,
     /// Timeout of each stop and each start
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = seconds)]

@@ -76,7 +76,7 @@ fn refused(function: &str, text: &str, kind: &std::num::IntErrorKind) -> String 
     format!("strconv.{function}: parsing {}: {reason}", quote(text.as_bytes()))
 }
 
-/// Reads the number of a flag: decimal, or with one of Go's prefixes `0x`, `0o`, `0b` and `0`.
+/// Parses a flag's value as an integer: decimal, or with one of Go's prefixes `0x`, `0o`, `0b` and `0`.
 pub(crate) fn flag_number(text: &str) -> Result<i64, String> {
     urd_base::values::integer(text).map_err(|reason| {
         let reason = reason.replace("parse error", "invalid syntax");

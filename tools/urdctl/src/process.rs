@@ -27,8 +27,8 @@ pub(crate) fn run(
     })
 }
 
-/// Runs a program in a thread of tokio, so that the connection stays alive meanwhile. Unless the program succeeds, fails with
-/// its exit code, or with 1 if it did not start or a signal ended it.
+/// Runs a program from tokio's blocking thread pool, so that urdctl's connection to the cluster stays alive meanwhile. Unless the
+/// program succeeds, fails with its exit code, or with 1 if it did not start or a signal ended it.
 pub(crate) async fn run_in_thread(
     words: &[OsString],
     variables: Vec<(&'static str, OsString)>,

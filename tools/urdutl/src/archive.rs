@@ -49,7 +49,7 @@ pub(crate) struct RestoreArgs {
     /// The archive: a member's --archive-dir or a copy of it, or the cluster's --archive-url
     #[arg(long, value_name = "DIR|URL")]
     archive: PathBuf,
-    /// A file with the private key of age, for an encrypted archive
+    /// A file with the private key that decrypts the archive, in the format of the tool `age`
     #[arg(long, value_name = "FILE")]
     identity: Option<PathBuf>,
     /// Restore the state at this revision [default: the newest state]

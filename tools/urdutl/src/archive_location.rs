@@ -7,13 +7,13 @@ use urd_formats::archive::restore::RestoreError;
 
 use crate::failure::Failure;
 
-// The archive to read, and its key. A doc comment would become the help text of every command.
+// The archive to read, and its decryption key. A doc comment would become the help text of every command.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Location {
     /// The archive: a member's --archive-dir or a copy of it, or the cluster's --archive-url
     #[arg(value_name = "DIR|URL")]
     pub(crate) archive: PathBuf,
-    /// A file with the private key of age, for an encrypted archive
+    /// A file with the private key (an age identity) that decrypts an encrypted archive
     #[arg(long, value_name = "FILE")]
     pub(crate) identity: Option<PathBuf>,
 }

@@ -47,10 +47,10 @@ pub(crate) struct Args {
     /// The last revision to print
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: Option<i64>,
-    /// The first time to print, like 2026-03-01T12:00:00Z
+    /// Print only changes at or after this time, like 2026-03-01T12:00:00Z
     #[arg(long, value_name = "TIME", value_parser = Time::parse)]
     from_time: Option<Time>,
-    /// The last time to print
+    /// Print only changes at or before this time
     #[arg(long, value_name = "TIME", value_parser = Time::parse)]
     to_time: Option<Time>,
     /// Print each value instead of its size

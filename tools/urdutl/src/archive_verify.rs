@@ -31,10 +31,10 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(600);
 pub(crate) struct Args {
     #[command(flatten)]
     location: Location,
-    /// Client URLs of the cluster [default: no comparison]
+    /// Client URLs of the cluster to compare the archive with [default: no comparison]
     #[arg(long, value_name = "URLS", value_delimiter = ',', value_parser = endpoint)]
     endpoints: Vec<Url>,
-    /// The CAs of the cluster's certificates
+    /// A file with the CA certificates to trust for the cluster at --endpoints
     #[arg(long, value_name = "FILE", requires = "endpoints")]
     cacert: Option<PathBuf>,
     /// A client certificate for the cluster at --endpoints
@@ -43,7 +43,7 @@ pub(crate) struct Args {
     /// The key of --cert
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// A user with the role root
+    /// The user to log in as at --endpoints. It needs the role root
     #[arg(long, value_name = "NAME", requires_all = ["endpoints", "password_file"])]
     user: Option<String>,
     /// A file with the password of --user

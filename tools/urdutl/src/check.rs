@@ -70,7 +70,7 @@ impl Faults {
         self.0.push(fault);
     }
 
-    /// Records damage, so that the check continues. Returns any other error.
+    /// If `result` reports damaged data, records that and returns `Ok(None)`, so that the check continues. Returns other errors.
     fn record<T>(&mut self, result: Result<T, Failure>) -> Result<Option<T>, Failure> {
         match result {
             Ok(value) => Ok(Some(value)),

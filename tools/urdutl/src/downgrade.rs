@@ -13,8 +13,8 @@ use crate::member::{Directories, Member, check_store};
 
 /// Make a stopped member's data readable for an earlier release of Urd
 ///
-/// The earlier release must understand the cluster version, which `status` prints. Needs up to twice the data's size.
-/// An interruption loses nothing. The next start of this release converts the data again.
+/// The earlier release must understand the cluster version, which `status` prints. Needs free disk space of up to twice the
+/// data's size. An interruption loses nothing. The next start of this release converts the data again.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -41,7 +41,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         }
         let store = member.store()?;
         check_store(&store)?;
-        // Convert only if there is a checkpoint. Without one, all data are in the log, which needs no conversion.
+        // Only a checkpoint needs converting to the earlier release's format. Without one, all data are in the log.
         if store.statistics().checkpoint > 0 {
             member.change_store(async |disk| Ok(storage::downgrade(disk, &store.view()).await?))?;
         }

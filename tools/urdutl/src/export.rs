@@ -18,7 +18,7 @@ use crate::target::Target;
 /// with --enable-v2).
 ///
 /// The only member of a cluster keeps its name and URLs. For any other cluster, give the first members of the new one,
-/// and run this once for each of them, with the same data directory.
+/// and run this once for each of them, with the same --data-dir.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -29,7 +29,7 @@ pub(crate) struct Args {
     /// Omit the v2 keys: etcd 3.6 does not start with them
     #[arg(long)]
     without_v2: bool,
-    /// The member's name [default: the old one, if it was the only member]
+    /// The etcd member's name [default: that of the exported member, if it was the only one]
     #[arg(long)]
     name: Option<String>,
     /// All members of the new cluster, as name=peer URL, separated by commas [default: this one]
@@ -38,7 +38,7 @@ pub(crate) struct Args {
     /// The new cluster's token
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     initial_cluster_token: String,
-    /// This member's peer URLs, as in --initial-cluster [default: the old ones, if it was the only member]
+    /// The etcd member's peer URLs, as in --initial-cluster [default: those of the exported member, if it was the only one]
     #[arg(long, value_name = "URLS")]
     initial_advertise_peer_urls: Option<String>,
 }

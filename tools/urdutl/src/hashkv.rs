@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::member::{Directories, Member, check_store};
 use crate::output::{self, Format, Row};
 
-/// Print HashKV of a backup, or of checkpoint and log as a server returns it after its start
+/// Print HashKV of a backup, or the HashKV that a server would return after starting from a data directory
 ///
 /// With --data-dir, all durable entries of the log count as applied, which is right for the only member of a cluster.
 #[derive(Debug, clap::Args)]

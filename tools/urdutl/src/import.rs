@@ -17,8 +17,8 @@ use crate::target::Target;
 /// Reads the database, the log and the v2 keys of etcd 3.4 to 3.7, and changes nothing there. Revisions, leases, users
 /// and roles are kept, and v2 keys keep their indexes.
 ///
-/// The only member of a cluster keeps its name and peer URLs. For any other cluster, give the first members of the new
-/// one, and run this once for each of them, with a copy of the same directory of etcd.
+/// The only member of a cluster keeps its name and peer URLs. For a larger cluster, list the new cluster's members in
+/// --initial-cluster, and run this command once for each of them, with a copy of the same etcd data directory.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// etcd's --data-dir
@@ -33,16 +33,16 @@ pub(crate) struct Args {
     /// The directory for the new log [default: in the data directory]
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
-    /// The member's name [default: that of etcd, if it was the only member]
+    /// The new member's name [default: the etcd member's name, if it was the only member]
     #[arg(long)]
     name: Option<String>,
-    /// All members of the new cluster, as name=peer URL, separated by commas [default: this one]
+    /// All members of the new cluster, as name=peer URL, separated by commas [default: only this member]
     #[arg(long, value_name = "MEMBERS")]
     initial_cluster: Option<String>,
     /// The new cluster's token
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     initial_cluster_token: String,
-    /// This member's peer URLs, as in --initial-cluster [default: those of etcd, if it was the only member]
+    /// The new member's peer URLs, as in --initial-cluster [default: the etcd member's URLs, if it was the only member]
     #[arg(long, value_name = "URLS")]
     initial_advertise_peer_urls: Option<String>,
 }

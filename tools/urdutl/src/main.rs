@@ -57,10 +57,10 @@ const LOCK_RETRY: Duration = Duration::from_millis(50);
 #[derive(Debug, Parser)]
 #[command(name = "urdutl", version, infer_subcommands = true)]
 struct Cli {
-    /// Output format. Only `snapshot status` and `hashkv FILE` have table and fields
+    /// Output format. Only `snapshot status` and `hashkv FILE` support the formats `table` and `fields`
     #[arg(short, long, global = true, value_name = "FORMAT", default_value = "simple")]
     write_out: Format,
-    /// How long to wait for data that a server has locked; 0 means for ever [default: not at all; as etcdutl, 10s]
+    /// How long to wait for data that a server has locked; 0 means for ever [default: not at all; 10s under the name etcdutl]
     #[arg(long, global = true, value_name = "TIME", value_parser = flags::duration)]
     timeout: Option<Duration>,
     #[command(subcommand)]
@@ -84,7 +84,7 @@ enum Command {
     /// List the content of a member's archive
     #[command(subcommand)]
     Archive(archive::Command),
-    /// Print the log
+    /// Print the write-ahead log
     #[command(subcommand)]
     Wal(WalCommand),
     /// Print the checkpoint
@@ -95,13 +95,13 @@ enum Command {
     Version,
 }
 
-/// Refuses: Urd has no storage version of etcd to change. `export` creates a data directory for any etcd from 3.4 on
+/// Always fails: Urd has no storage version of etcd to change. `export` creates a data directory for any etcd from 3.4 on
 #[derive(Debug, clap::Args)]
 struct MigrateArgs {
     /// The data directory
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// The version of etcd, like 3.6
+    /// The version of etcd to migrate to, like 3.6
     #[arg(long, value_name = "VERSION")]
     target_version: String,
     /// Without effect: etcdutl has this flag

@@ -128,7 +128,7 @@ pub(crate) fn verified(engine: Engine) -> Result<Store, Failure> {
     Err(Failure::Damaged(damages.iter().map(ToString::to_string).collect()))
 }
 
-/// Checks the tables of a verified store.
+/// Checks the contents of the store's tables. The checksums of its files must have been verified.
 pub(crate) fn check_store(store: &Store) -> Result<(), Failure> {
     let faults = store.check();
     if faults.is_empty() {
@@ -137,7 +137,8 @@ pub(crate) fn check_store(store: &Store) -> Result<(), Failure> {
     Err(Failure::Damaged(faults.iter().map(ToString::to_string).collect()))
 }
 
-/// Applies the durable part of the log to a verified store, as this member would.
+/// Applies the durable part of the log to `store`, as the member would. The checksums of the store's files must have been
+/// verified.
 pub(crate) fn replay(
     identity: Option<&StoredIdentity>,
     log: &Log,

@@ -25,7 +25,7 @@ impl Format {
     }
 }
 
-/// A result as etcdutl prints it.
+/// A command's one-row output, in each of etcdutl's `--write-out` formats.
 pub(crate) struct Row {
     /// The heading and the cell of each column, for `--write-out=simple` and `--write-out=table`.
     pub(crate) columns: Vec<(&'static str, String)>,

@@ -24,7 +24,7 @@ pub(crate) struct Args {
     /// Omit the v2 keys: etcd 3.6 does not start with them
     #[arg(long)]
     without_v2: bool,
-    /// Drop uncommitted entries that etcd cannot have. Safe only while etcd serves on a majority of the members
+    /// Drop uncommitted entries that etcd's log cannot represent. Safe only while etcd serves on a majority of the members
     #[arg(long)]
     drop_uncommitted: bool,
 }

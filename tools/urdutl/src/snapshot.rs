@@ -32,8 +32,8 @@ pub(crate) struct StatusArgs {
 
 /// Create a member's data directory from a backup
 ///
-/// Run this once for each member of the new cluster, with the same backup, --initial-cluster and token. The members of
-/// the old cluster are removed. Revisions, leases, users and roles are kept.
+/// Run this once for each member of the new cluster, with the same backup, --initial-cluster and --initial-cluster-token.
+/// The members of the old cluster are removed. Revisions, leases, users and roles are kept.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
     /// The backup: of etcd 3.4 to 3.7, or of Urd
@@ -46,7 +46,7 @@ pub(crate) struct RestoreArgs {
     /// Add this to the newest revision, so that clients never see a revision from after the backup again
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     bump_revision: u64,
-    /// Mark all restored revisions as compacted, so that older watches end. Needs --bump-revision
+    /// Mark all restored revisions as compacted, so that watches from before the restore end. Needs --bump-revision
     #[arg(long)]
     mark_compacted: bool,
     /// Without effect: etcdutl has this flag

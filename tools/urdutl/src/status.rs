@@ -15,7 +15,7 @@ use crate::failure::Failure;
 use crate::member::{Directories, Log, Member};
 use crate::output::{self, Format};
 
-/// Print the ids, revisions and raft indexes in a data directory, without verifying all pages
+/// Print the cluster and member ids, revisions and raft indexes in a data directory, without verifying all pages
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -70,7 +70,7 @@ fn identity(stored: &StoredIdentity) -> Value {
 
 fn checkpoint(view: &View, sizes: &Statistics) -> Value {
     json!({
-        // The checkpoint's sequence number. 0 for an earlier release's B+tree; the sizes are then those after a conversion.
+        // The checkpoint's sequence number. 0 for an earlier release's B+tree, whose sizes are printed as converted in memory.
         "number": sizes.checkpoint,
         "applied_index": view.applied().0,
         "applied_term": view.term().0,

@@ -14,10 +14,10 @@ use crate::failure::{Failure, is_etcdutl};
 // Flags for the member to create, as in etcdutl. Not a doc comment: clap would show that as the help of each command with them.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Target {
-    /// The data directory to create. It must be new or empty [default: the name with `.urd`; as etcdutl, with `.etcd`]
+    /// The data directory to create. It must be new or empty [default: --name plus `.urd`, or `.etcd` when run as etcdutl]
     #[arg(long, value_name = "DIR", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     pub(crate) data_dir: Option<PathBuf>,
-    /// The directory for the log [default: in the data directory]
+    /// The directory for the write-ahead log [default: in the data directory]
     #[arg(long, value_name = "DIR", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     pub(crate) wal_dir: Option<PathBuf>,
     /// The member's name

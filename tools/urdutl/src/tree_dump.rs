@@ -10,7 +10,7 @@ use crate::failure::Failure;
 use crate::member::{Directories, Member};
 use crate::show;
 
-/// Print the store's numbers, then each version of each key, the newest version first
+/// Print the store's applied index, revisions and key count, then each version of each key, the newest version first
 ///
 /// Values are printed as their lengths. Versions that a running compaction has not removed yet are included.
 #[derive(Debug, clap::Args)]

@@ -17,10 +17,10 @@ use crate::show;
 pub(crate) struct Args {
     #[command(flatten)]
     directories: Directories,
-    /// Begin with this entry, or the first existing one after it
+    /// Begin with the entry at this raft index, or the first existing one after it
     #[arg(long, value_name = "INDEX", default_value_t = 0)]
     from: u64,
-    /// End with this entry [default: the last]
+    /// End with the entry at this raft index [default: the last]
     #[arg(long, value_name = "INDEX")]
     to: Option<u64>,
 }

@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 use rustix::fs::OFlags;
 
 const STEP_BYTES: u64 = 2 << 20;
-/// Most unlinked files that wait for their readers to finish, to be truncated in steps afterwards. Beyond this, a file's blocks
-/// are freed all at once when its last reader closes it.
+/// At most this many unlinked files wait for their readers to finish, to be truncated in steps afterwards. The blocks of any
+/// further file are freed all at once when its last reader closes it.
 const WAITING_MAX: usize = 64;
 const RETRY: Duration = Duration::from_millis(20);
 
@@ -79,7 +79,7 @@ fn try_free(file: &File) -> bool {
         if file.set_len(step * STEP_BYTES).is_err() {
             break;
         }
-        // Pause as long as the step took, so that other writes get the disk for half of the time.
+        // Pause as long as this truncation took, so that other writes get the disk for half of the time.
         thread::sleep(begun.elapsed());
     }
     true

@@ -170,7 +170,7 @@ impl MemoryDisk {
         MemoryDisk { state: Rc::new(RefCell::new(state)) }
     }
 
-    /// How many operations that change something (writes, syncs, names) have begun.
+    /// How many writes, syncs and directory changes have begun.
     pub fn operations(&self) -> u64 {
         self.state.borrow().operations
     }

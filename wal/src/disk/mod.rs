@@ -90,7 +90,7 @@ pub trait Disk: ReadDisk + Clone + 'static {
 
     fn sync_directory(&self) -> impl Future<Output = io::Result<()>>;
 
-    /// Runs work that takes long or reads mapped files. The server's disk runs it on another thread.
+    /// Runs work that takes long or reads mapped files: inline by default, on another thread in the server's implementation.
     fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

@@ -22,7 +22,7 @@ pub struct PlainDisk {
 }
 
 impl PlainDisk {
-    /// Opens the directory, and creates it with a durable name if it does not exist.
+    /// Opens the directory `path`, creating it if needed. Syncs its parent, so that the directory survives a crash.
     pub fn open(path: &Path) -> io::Result<PlainDisk> {
         make_directory(path)?;
         Ok(PlainDisk { path: path.to_owned() })

@@ -14,8 +14,8 @@ use rustix::io::Errno;
 use super::uring;
 use crate::format;
 
-/// A file that is created, examined and removed whenever a directory is opened. After a crash the
-/// next opening removes it, like any incomplete file.
+/// A temporary file that tests for `O_DIRECT` support when a directory is opened. If a crash leaves it behind, the next opening
+/// removes it, like any incomplete file.
 const PROBE: &str = "probe.fill";
 
 /// `f_type` of file systems in memory.
@@ -30,7 +30,7 @@ pub(super) const MEMORY_ALIGNMENT: usize = 4096;
 pub(super) struct Capabilities {
     /// Whether writes use `O_DIRECT`, and bypass the page cache.
     pub is_direct: bool,
-    /// Whether glommio can write files in the directory through io_uring.
+    /// Whether glommio can write files on the probed file system through io_uring.
     pub suits_ring: bool,
     /// The block size in bytes: offsets and lengths of writes are multiples of it.
     pub block: u32,
@@ -44,7 +44,7 @@ impl Capabilities {
     }
 }
 
-/// Finds out how files in `directory` can be written. Blocks the thread.
+/// Finds out whether files in `directory` can be written with `O_DIRECT` and io_uring, and their block size. Blocks the thread.
 pub(super) fn examine(directory: &Path) -> io::Result<Capabilities> {
     let kind = rustix::fs::statfs(directory)?.f_type as u32;
     if kind == TMPFS_MAGIC || kind == RAMFS_MAGIC {

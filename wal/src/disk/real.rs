@@ -61,7 +61,7 @@ struct Shared<T> {
 }
 
 impl<T: Threads> RealDisk<T> {
-    /// Opens the directory, and creates it with a durable name if it does not exist.
+    /// Opens the directory `path`. If it does not exist, creates it durably.
     pub async fn open(path: &Path, threads: T) -> io::Result<Self> {
         let path = path.to_owned();
         let open = move || -> io::Result<_> {
@@ -104,7 +104,7 @@ pub struct RealBuffer(Memory);
 #[derive(Clone)]
 enum Memory {
     Ring(Rc<uring::Buffer>),
-    /// An allocation, and the range of its aligned part.
+    /// A heap allocation, and the range in it that is aligned for `O_DIRECT`.
     Heap(Arc<Vec<u8>>, Range<usize>),
 }
 

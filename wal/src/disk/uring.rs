@@ -11,7 +11,7 @@ pub(super) use glommio::io::DmaBuffer as Buffer;
 use glommio::io::{DmaFile, OpenOptions};
 use rustix::fs::{Dev, OFlags};
 
-/// The numbers that glommio reads from a disk's folder `queue` in `/sys`.
+/// The files in a disk's sysfs folder `queue` that glommio parses as numbers.
 const QUEUE_NUMBERS: [&str; 7] = [
     "rotational",
     "minimum_io_size",
@@ -24,7 +24,7 @@ const QUEUE_NUMBERS: [&str; 7] = [
 
 /// Whether glommio can open files on this device.
 ///
-/// glommio 0.9 takes `/sys/dev/block/MAJOR:0` for the disk of every file, and panics if that exists without the facts of a disk.
+/// glommio 0.9 assumes that `/sys/dev/block/MAJOR:0` is a file's disk, and panics if it exists without a disk's attributes.
 /// It may be a partition: NVMe disks share their major number with the partitions above the 15th of other disks.
 pub(super) fn supports(device: Dev) -> bool {
     is_disk_or_missing(format!("/sys/dev/block/{}:0", rustix::fs::major(device)).as_ref())
@@ -45,7 +45,7 @@ fn is_disk_or_missing(link: &Path) -> bool {
 pub(super) struct File(DmaFile);
 
 impl File {
-    /// Opens an existing file with these further flags.
+    /// Opens an existing file for direct I/O, and adds `flags` to the flags of `open(2)`.
     ///
     /// Write-only on purpose. glommio tries a read to find out whether the device can be polled, and would
     /// then busy-poll every write on this core. A durable write ends in a kernel worker of the same core,

@@ -71,8 +71,8 @@ pub(in crate::api::v3) fn admit<N: Node>(node: &Rc<N>, call: Call, serve: impl S
 type Verdict<T> = Result<Result<T, Status>, String>;
 
 async fn check_root<N: Tasks>(node: &N, token: Option<Secret<Bytes>>) -> Verdict<()> {
-    // Ask etcd only if the caller's token is a valid header value: without a token, etcd would take the user from this member's
-    // certificate.
+    // Let etcd check the caller's token only if it is a valid header value. If the request arrived without a token, etcd would
+    // take the user from this member's certificate.
     let is_sendable = |token: &Bytes| {
         token.iter().any(u8::is_ascii_graphic)
             && token.iter().all(|byte| (b' '..=b'~').contains(byte))

@@ -79,7 +79,7 @@ pub(super) async fn raise_again(client: &Client, id: u64) -> Result<(), Status> 
     change(client, AlarmAction::Activate, AlarmType::Corrupt, id).await
 }
 
-/// Disarms the alarms with these ids. It is no error if one is not raised.
+/// Disarms etcd's `NOSPACE` and `CORRUPT` alarms of the member ids `ids`. An alarm that is not raised causes no error.
 pub(super) async fn disarm(client: &Client, ids: &[u64]) -> Result<(), Status> {
     for id in ids {
         change(client, AlarmAction::Deactivate, AlarmType::Nospace, *id).await?;

@@ -70,7 +70,7 @@ async fn keep_stopped(client: &Client) -> Result<bool, Status> {
     let raised = alarms::own(client).await?;
     if let [alarm] = &raised[..]
         && alarms::takes_writes(client).await?
-        // Read etcd's alarms again: an operator may be disarming both, which `etcdctl alarm disarm` does one by one.
+        // Read etcd's alarms again: an operator may be running `etcdctl alarm disarm`, which disarms them one by one.
         && alarms::own(client).await? == raised
     {
         tracing::error!(

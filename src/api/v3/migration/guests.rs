@@ -55,8 +55,8 @@ pub(in crate::api::v3) fn admit_guest<N: Node>(node: &Rc<N>, call: Call, serve: 
     });
 }
 
-/// Whether a call may see stale data, like a serializable read. It is served without asking the source etcd if authentication was
-/// just enabled, since a lagging etcd member would also serve it.
+/// Whether a call may see stale data, like a serializable read. Such a call skips the check whether the source etcd has just
+/// enabled authentication, since a lagging etcd member would also serve it.
 fn may_lag(call: &Call) -> bool {
     match call.method {
         Method::Range => decode::<RangeRequest>(&call.message).is_ok_and(|it| it.serializable),

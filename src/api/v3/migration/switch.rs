@@ -98,7 +98,8 @@ pub(super) async fn finish<N: Log + Upkeep>(
     let reason = reason.trim_start_matches("urd: ");
     match go_back(node, &client, &[alarm]).await {
         Ok(true) => {
-            // The migration has ended despite the error. etcd stays read-only, so its newest revision is the last copied one.
+            // The switch from etcd returned an error, but the migration has ended. etcd stays read-only, so its newest revision
+            // is the last copied one.
             let revision = newest(&client, CALL_TIMEOUT).await.unwrap_or(0);
             Ok(FinishResponse {
                 checks,
@@ -247,7 +248,8 @@ async fn compare<N: Upkeep>(node: &Rc<N>, client: &Client, revision: i64) -> Res
         if is_equal(&own, &etcd) {
             return Ok(own.hash);
         }
-        // Different hashes are an error, unless this cluster has yet to repeat etcd's last compaction, about a second later.
+        // Different hashes are an error, unless this cluster still lacks etcd's last compaction. It repeats each compaction about
+        // a second after etcd.
         if own.compact_revision == etcd.compact_revision || begun.elapsed() > COMPACTION_TIMEOUT {
             return Err(refused(&format!(
                 "the data differ at revision {revision}: HashKV is {} here and {} at etcd, and the compacted revisions are {} and {}",

@@ -70,7 +70,7 @@ impl Groups {
         self.slab.iter().map(|(_, group)| group)
     }
 
-    /// Adds a watcher to the count of the group with this range and these options, which is created if needed. Returns its id.
+    /// Counts one more watcher in the group for `range` and `options`, which is created if needed. Returns the group's id.
     pub(super) fn enter(&mut self, range: Range, options: Options) -> u32 {
         let group = self.find(&range, options).unwrap_or_else(|| self.add(range, options));
         self.slab[group as usize].watchers += 1;
@@ -172,7 +172,7 @@ impl Groups {
         while let Some((prefix, groups)) =
             self.prefixes.range::<[u8], _>((Unbounded, Included(longest))).next_back()
         {
-            // `prefix` is the last candidate in sort order, so no remaining prefix of `key` is longer than the part they share.
+            // `prefix` is the greatest watched prefix left, so no further match for `key` is longer than their common prefix.
             let common = prefix.iter().zip(key).take_while(|(a, b)| a == b).count();
             longest = &key[..common];
             if common == prefix.len() {

@@ -156,8 +156,8 @@ pub fn deliver_events<N: Watching>(node: &N) -> bool {
     more
 }
 
-/// Handles a stream's requests and sends its responses. Ready when a large revision is to be sent, or when the stream ends. After
-/// the client has closed its sending side, its watchers continue until it cancels the call.
+/// Handles a watch stream's requests and sends its responses. Returns `Poll::Ready` when a revision must be sent in parts, or
+/// when the stream ends. After the client has closed its sending side, its watchers continue until it cancels the call.
 fn pass<N: Tasks + Watching>(
     node: &Rc<N>,
     key: usize,
@@ -256,7 +256,8 @@ fn take<N: Tasks + Watching>(
         // Subscribe this shard to the store's changes before creating the watcher, so that compaction spares unread events.
         node.set_watching(true);
     }
-    // Deliver pending events to existing watchers first. A new watcher without a start revision gets none of those that remain.
+    // Deliver pending events before handling the request. Some may stay pending, but a new watcher without a start revision does
+    // not get them: it begins after the published revision.
     deliver_events(&**node);
     let published = node.published();
     let mut hub = node.state().watchers.borrow_mut();

@@ -106,7 +106,7 @@ impl Batch {
     fn write(&mut self, header: ResponseHeader, frames: &mut Frames) -> usize {
         let space = FRAMES_BYTES.saturating_sub(frames.bytes());
         frames.reserve(space.min(self.left() * (HEAD_BYTES + self.part.events.len())));
-        // The header is encoded only once, since it is the same for all watchers of the batch.
+        // The response header is encoded only once, since it is the same for all watchers that get the same events.
         let header = Some(ResponseHeader { revision: self.revision.0, ..header });
         let begin = WatchResponse { header, ..WatchResponse::default() }.encode_to_vec();
         let end = WatchResponse { fragment: self.part.is_fragment, ..WatchResponse::default() };

@@ -12,7 +12,7 @@ use urd_store::auth::Auth;
 use super::outbox::Outbox;
 use crate::rpc::status::Status;
 
-/// The most ids of watchers ended by compaction that a stream keeps reserved.
+/// When compaction ends a watcher, its id stays reserved until the client cancels it. A stream reserves at most this many ids.
 const RETIRED_MAX: usize = 4096;
 
 /// The user that a watch was created for.

@@ -116,7 +116,7 @@ pub(super) fn credentials() -> Result<Credentials, String> {
 }
 
 fn keys(get: impl Fn(&str) -> Option<String>) -> Option<Credentials> {
-    // Trim each key, because a secret that was made from a file often ends with a line feed.
+    // Trim the AWS credentials, because a secret that was made from a file often ends with a line feed.
     let get = |name| get(name).map(|value| value.trim().to_owned());
     let (key, secret) = (get("aws_access_key_id")?, get("aws_secret_access_key")?);
     Some(match get("aws_session_token") {

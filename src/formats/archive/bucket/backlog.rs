@@ -6,7 +6,7 @@ use urd_base::ids::Index;
 
 use crate::archive::file::Record;
 
-/// Size limit of the backlog. Beyond it, the oldest entries are dropped, and the archive has a gap.
+/// Most bytes of raft entries kept in memory for upload. Beyond it, the oldest are dropped, and the archive has a gap.
 const BYTES_MAX: usize = if cfg!(test) { 1000 } else { 128 << 20 };
 /// Estimated memory overhead of a raft entry in the upload backlog, in addition to its payload.
 const ENTRY_BYTES: usize = 128;

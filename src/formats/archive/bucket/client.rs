@@ -21,7 +21,7 @@ use super::address::{Address, credentials, variable};
 use crate::archive::file::Error;
 
 const ATTEMPTS: u32 = 4;
-/// The longest pause before the first retry. It doubles with each retry, and jitter shortens a pause by up to half.
+/// The longest pause before the first retry of an S3 request. It doubles with each retry; jitter shortens a pause by up to half.
 const BACKOFF: Duration = Duration::from_millis(200);
 /// Time since a request's first attempt, after which it is not retried.
 const RETRY_TIME: Duration = Duration::from_secs(30);
@@ -45,7 +45,7 @@ enum Failed {
     ForGood(io::Error),
 }
 
-/// A request before it is signed.
+/// An S3 request before it is signed.
 struct Call<'a> {
     /// The verb for error messages, such as "upload".
     action: &'static str,
@@ -152,7 +152,7 @@ impl Client {
         parsed.map(|it| it.upload_id().to_owned()).map_err(|error| self.unexpected(&call, &error))
     }
 
-    /// Uploads one part, and returns its ETag. Parts are numbered from 1.
+    /// Uploads one part of the multipart upload `id`, and returns the part's ETag. Parts are numbered from 1.
     pub(super) fn put_part(
         &self,
         (name, id): (&str, &str),

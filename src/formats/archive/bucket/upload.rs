@@ -26,7 +26,7 @@ impl Recipients {
         recipients.encryptor().transpose().map(|_| recipients)
     }
 
-    /// The encryptor for the recipients' keys. `None` without keys.
+    /// An `age` encryptor for the public keys of `--archive-recipient`. `None` if there are no such keys.
     fn encryptor(&self) -> Option<Result<Encryptor, String>> {
         #[expect(deprecated, reason = "age-keygen makes such keys unless it is given -pq")]
         let parse = |key: &String| -> Option<Box<dyn Recipient>> {

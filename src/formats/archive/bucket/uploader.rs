@@ -65,7 +65,8 @@ impl Settings {
     }
 }
 
-/// The member's state as the uploader sees it. The entries applied in `view` must have been passed to the uploader, or dropped.
+/// The member's state for one step of the uploader. Take `view` before emptying the archive's queue, so that the uploader gets
+/// all entries applied in `view`, except those that the full queue dropped.
 pub(in crate::archive) struct Seen {
     pub(in crate::archive) view: View,
     /// Whether the member leads, and has applied all entries of earlier leaders.
@@ -230,8 +231,8 @@ impl Uploader {
             return Ok(());
         };
         if self.checked.is_some_and(|(timeline, _)| timeline == last.timeline) {
-            // The bucket continues this member's own history, so fail without marking the cluster's data as lost: either another
-            // member leads by now, or the data directory is an older copy.
+            // The bucket is ahead of this member on the same timeline, so fail without marking the cluster's data as lost: either
+            // another member leads by now, or the data directory is an older copy.
             let revision = last.end.revision;
             return Err(
                 self.refusal(format!("it has revision {revision}, which this member lacks"))

@@ -26,7 +26,7 @@ use super::{
 
 /// Length of a page. bbolt finds it in the meta pages.
 pub const PAGE_BYTES: usize = 4096;
-/// Exclusive upper bound of a leaf's entries: older versions of bbolt interpret a count of 0xFFFF differently.
+/// Exclusive upper bound of a leaf page's entry count: 0xFFFF has a special meaning in older versions of bbolt.
 pub const ENTRIES_MAX: usize = u16::MAX as usize;
 
 /// The most children of a branch. With keys of up to 18 bytes, as most are, a full branch takes one page.
@@ -40,9 +40,9 @@ const ROOT_PAGE: u64 = 3;
 /// The size of a leaf, measured before its entries are written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leaf {
-    /// The key of the first entry.
+    /// The lowest key in the leaf page.
     pub first_key: Box<[u8]>,
-    /// Number of entries: at least 1, below [`ENTRIES_MAX`].
+    /// Number of key-value pairs in the leaf page: at least 1, below [`ENTRIES_MAX`].
     pub entries: usize,
     /// Upper bound of the total length of the leaf's keys and values.
     pub bytes: u64,

@@ -58,7 +58,7 @@ impl Members {
         1
     }
 
-    /// Sets a member's name and client URLs from the JSON of a v2 request.
+    /// Sets a member's name and client URLs from the JSON of a v2 request. Returns by how much etcd raises v2's index for that.
     pub(crate) fn publish_json(&mut self, id: u64, json: &[u8]) -> u64 {
         let Some(member) = self.members.get_mut(&id) else { return 0 };
         let read: Member = serde_json::from_slice(json).unwrap_or_default();

@@ -43,7 +43,7 @@ pub struct Replay<'a> {
     pub consistent_index: u64,
     /// The members listed in etcd's bbolt database. Left empty if the `.snap` file or the WAL gives the whole membership.
     pub known_members: Vec<Member>,
-    /// Whether the member is known to have run etcd 3.4 or earlier, which treats empty passwords differently.
+    /// Whether the member is known to have run etcd 3.4 or earlier, which hashes even an empty password, unlike later releases.
     pub is_before_3_5: bool,
 }
 

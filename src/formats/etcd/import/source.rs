@@ -167,7 +167,8 @@ impl Source {
         })
     }
 
-    /// Whether the log lacks its beginning and there is no `.snap` file, so that only the database has the earlier members.
+    /// Whether etcd's log lacks its first entries and no `.snap` file exists. Then only the database has the members that they
+    /// added.
     fn is_log_cut(&self) -> bool {
         self.begin > 0 && self.snapshot.is_none()
     }

@@ -80,13 +80,12 @@ pub struct Torn {
 /// A verified log. Its entries' data stay in the files, which are mapped into memory.
 #[derive(Debug, Default)]
 pub struct Log {
-    /// All entries in the order in which they were written. A later one replaces an earlier one with the same index, and all
-    /// after that.
+    /// All raft entries in the order of writing. Each replaces those written before it that have the same or a higher index.
     entries: Vec<Entry>,
     pub owner: Owner,
     /// The last hard state in the log.
     pub state: HardState,
-    /// The positions of the member's snapshots, oldest first.
+    /// The raft index and term of each snapshot that the WAL records, oldest first.
     pub snapshots: Vec<Position>,
     /// Set if the last record is incomplete.
     pub torn: Option<Torn>,

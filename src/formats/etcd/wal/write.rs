@@ -25,7 +25,7 @@ pub fn put_record(file: &mut Vec<u8>, before: u32, kind: u64, data: Option<Bytes
     checksum
 }
 
-/// A file of a log under construction.
+/// Builds one file of etcd's write-ahead log in memory.
 #[derive(Clone, Debug)]
 pub struct Writer {
     bytes: Vec<u8>,

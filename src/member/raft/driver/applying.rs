@@ -221,8 +221,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         let store = self.state.store();
         output.lease_changes.extend_from_slice(store.lease_changes());
-        // Skip the auth changes of entries from before this start, so that replayed logins revive no tokens. The index alone does
-        // not identify those entries: a new leader may have overwritten the log's end.
+        // Ignore logins and token invalidations in entries from before this member started, so that a replay revives no auth
+        // tokens. Compare the term as well as the index: a new leader may have overwritten the log's end.
         if (entry.term, entry.index) > self.queue.last_at_start {
             output.auth_changes.extend_from_slice(store.auth_changes());
         }
@@ -258,7 +258,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.queue.bytes >= UNAPPLIED_BYTES_MAX
     }
 
-    /// The queue of committed entries, for setting its limit and its work budget.
+    /// The queue of committed entries, for setting the last index that may be applied and the work budget of a pass.
     pub(crate) fn apply_queue(&mut self) -> &mut ApplyQueue {
         &mut self.queue
     }

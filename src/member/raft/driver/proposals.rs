@@ -15,9 +15,9 @@ use super::Driver;
 use super::node::Stage;
 
 impl<D: Disk, P, R> Driver<D, P, R> {
-    /// Proposes a batch as one entry. The log must have space for it. `proposal` is returned with the outcomes
-    /// ([`Output::outcomes`](super::Output::outcomes)), when it may be proposed again
-    /// ([`Output::not_applied`](super::Output::not_applied)), or when the outcomes stay unknown.
+    /// Proposes a batch as one entry. The log must have space for it. The caller gets `proposal` back later: in
+    /// [`Output::outcomes`](super::Output::outcomes) once the batch is applied, in
+    /// [`Output::not_applied`](super::Output::not_applied) if it may be proposed again, or when its outcomes stay unknown.
     ///
     /// # Errors
     /// There is no leader to accept it. The batch was certainly not proposed.

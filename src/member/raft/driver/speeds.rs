@@ -37,7 +37,8 @@ struct Speed {
 }
 
 impl Speed {
-    /// Records whether the disk wrote in time in a tick. True if `is_slow` changed. `timeout` is the election timeout in ticks.
+    /// Records whether a member's log writes were overdue, timely or absent in one raft tick. Returns true if `is_slow` changed.
+    /// `timeout` is the election timeout in ticks.
     fn record(&mut self, tick: Tick, timeout: u32) -> bool {
         match tick {
             Tick::Late => {
@@ -101,7 +102,7 @@ impl Speeds {
         self.own.is_slow
     }
 
-    /// Updates which disks count as slow. Called at each tick.
+    /// Updates whether this member's disk and, on the leader, its followers' disks count as slow. Called at each raft tick.
     pub(super) fn observe(&mut self, node: &Node, durable: WriteNumber, write_ticks: u64) {
         let own = node.raw.raft.id;
         let timeout = u32::try_from(node.raw.raft.election_timeout()).unwrap_or(u32::MAX / 4);

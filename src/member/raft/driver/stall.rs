@@ -25,7 +25,7 @@ use super::node::Node;
 use super::speeds::Speeds;
 use super::writes::LogWriter;
 
-/// Measurements of this member's disk and of its followers' disks.
+/// Tracks how promptly this member and its followers write their logs, to detect slow and stuck disks.
 #[derive(Debug, Default)]
 pub struct Disks {
     oldest_write: OldestWrite,
@@ -38,7 +38,7 @@ struct OldestWrite {
     write: WriteNumber,
     /// Number of whole raft ticks for which the oldest unfinished WAL write has been in flight.
     ticks: u64,
-    /// The log's last index at the moment when this write got stuck (in flight for half an election timeout). `None` until then.
+    /// The log's last index when the oldest unfinished WAL write had taken half an election timeout. `None` until then.
     stuck_at: Option<Index>,
     /// Whether the last tick found a voter with a working disk to which leadership could be transferred.
     had_successor: bool,
@@ -61,7 +61,7 @@ impl Disks {
         &self.speeds.slow
     }
 
-    /// Whether the disk of `member` is not known to be slow.
+    /// True unless this member has measured the disk of `member` as slow.
     pub(crate) fn is_fast(&self, member: MemberId) -> bool {
         !self.speeds.slow.contains(&member)
     }
@@ -85,8 +85,8 @@ impl Disks {
         best.map(|(id, _)| id).filter(|_| node.raw.raft.state == StateRole::Leader)
     }
 
-    /// Ticks raft-rs, unless a WAL write stalls. Then a leader only sends heartbeats, and transfers leadership if the stall lasts
-    /// and a follower's disk works.
+    /// Ticks raft-rs, unless a WAL write stalls. During a stall a leader only sends heartbeats, and transfers leadership if the
+    /// stall lasts and a follower's disk works.
     pub(super) fn tick(&mut self, node: &mut Node, writer: &LogWriter<impl Disk>, clock: &Clock) {
         self.observe_oldest_write(node, writer);
         let stalls = (1..clock.request_timeout).contains(&self.oldest_write.ticks);

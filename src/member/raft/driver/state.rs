@@ -19,7 +19,7 @@ pub struct Prepared {
     pub(crate) look_ups: Vec<LookUp>,
 }
 
-/// The store, its newest published view, and the observer of applied entries.
+/// The store, its newest published view, and an optional observer, such as the archive, that receives each applied entry.
 pub(super) struct AppliedState {
     store: Store,
     published: View,

@@ -105,7 +105,7 @@ impl<'a> Requests<'a> {
     }
 }
 
-/// The reason for a refused watch, in etcd's form.
+/// Formats `status` as etcd does in the `cancel_reason` of a refused watch.
 fn reason(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code, status.message)
 }

@@ -62,7 +62,7 @@ pub fn members(
     Ok(cluster)
 }
 
-/// The URLs of the servers, sorted and without duplicates.
+/// The URLs of the servers that the SRV records name, sorted and without duplicates.
 fn urls(servers: &[Server]) -> Result<Vec<Url>, String> {
     let urls = servers.iter().map(|server| Url::parse(&server.to_string()));
     let mut urls = urls.collect::<Result<Vec<Url>, String>>()?;

@@ -14,7 +14,7 @@ use crate::system::stop::Stop;
 /// Timeout of asking peers whether they run etcd. Short, since a new cluster's first start may spend it on peers that are not up.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The page `/version` of a peer port.
+/// A peer's JSON response to `GET /version`.
 #[derive(Deserialize)]
 struct Versions {
     etcdserver: String,

@@ -120,7 +120,7 @@ impl Registration {
         }
     }
 
-    /// The members in the order of their registration, and the revision of the response.
+    /// Reads the registered members in the order of registration. Also returns the discovery cluster's revision at that read.
     async fn members(&self) -> Result<(Vec<KeyValue>, i64), TokenError> {
         let (key, range_end) = self.range();
         let request = pb::RangeRequest { key, range_end, ..pb::RangeRequest::default() };

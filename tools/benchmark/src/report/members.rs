@@ -23,7 +23,7 @@ pub(crate) struct Member {
     pub(crate) program: String,
     /// The first error of reading the server's `/metrics`, if no read succeeded.
     pub(crate) error: Option<String>,
-    /// CPU time during the run.
+    /// CPU time that the server used during the benchmark run.
     pub(crate) cpu_seconds: Option<f64>,
     /// CPU cores in use in each interval of the timeline. `None` while the server does not respond.
     pub(crate) cpu: Vec<Option<f64>>,

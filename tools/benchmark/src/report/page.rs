@@ -219,7 +219,7 @@ fn distribution(
         let points = curve.iter().enumerate();
         let mut points: Vec<_> =
             points.map(|(nth, &latency)| (place(nth), Some(latency as f64))).collect();
-        // Extend the curve of a run with fewer requests to the right edge, at its highest latency.
+        // Extend each curve to the right edge at its highest latency: a run with few requests lacks the top percentiles.
         points.extend(points.last().map(|&(_, slowest)| (1.0, slowest)));
         Series { run, shade: 0, name, path, points }
     });
@@ -234,7 +234,7 @@ fn distribution(
     }
 }
 
-/// The table of figures. With two runs it also has the ratio of the first to the second.
+/// Renders the table of throughput, latencies, errors and server load. With two runs, adds the ratio of the first to the second.
 fn figures(runs: &[&Run]) -> String {
     type Figure = (&'static str, Unit, fn(&Run) -> Option<f64>);
     fn latency(run: &Run, of: fn(&urd_tools::report::Latency) -> u64) -> Option<f64> {

@@ -14,9 +14,9 @@ const MANY: usize = 600;
 
 /// One line of a plot, with values of one run.
 pub(super) struct Series {
-    /// The run's number, which determines the colour.
+    /// The index of this line's benchmark run among the runs that the report compares. It determines the line's colour.
     pub(super) run: usize,
-    /// The shade of the run's colour; 0 is the darkest.
+    /// The shade of this line's colour, which distinguishes the lines of one benchmark run; 0 is the darkest.
     pub(super) shade: usize,
     pub(super) name: String,
     /// Where `page.js` finds this line's values in the benchmark run's JSON: a path of keys, separated by dots.

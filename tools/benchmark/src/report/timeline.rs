@@ -95,7 +95,7 @@ pub(crate) struct Timeline {
     pub(crate) seconds: f64,
     /// Seconds of each interval but the last.
     pub(crate) interval: usize,
-    /// Successful requests a second.
+    /// Successful requests per second, for each interval of the timeline.
     pub(crate) rate: Vec<f64>,
     pub(crate) errors: Vec<u64>,
     /// The median latency of each interval, in nanoseconds. `None` without a successful request.

@@ -42,12 +42,12 @@ const FILL_OPS: u64 = 64;
 const FILL_CLIENTS: u64 = 16;
 /// Interval at which the listing clients check whether to begin or stop.
 const STOP_INTERVAL: Duration = Duration::from_millis(20);
-/// Interval at which the server's memory is read.
+/// Interval at which the server's resident memory size is sampled.
 const MEMORY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct FairnessArgs {
-    /// Duration of each half: the puts alone, then beside the lists
+    /// Duration of each half of the run: first only puts, then puts while other clients list all keys
     #[arg(long, default_value = "10s", value_parser = duration)]
     half: Duration,
     /// Puts per second
@@ -65,7 +65,7 @@ pub(crate) struct FairnessArgs {
     /// Linearizable (l) or serializable (s) lists
     #[arg(long, default_value = "l")]
     consistency: Consistency,
-    /// Process of a server on this machine, whose largest memory in each half is reported
+    /// Process id of a server on this machine, to report its peak memory without and with the listing clients
     #[arg(long, value_name = "PID")]
     server_pid: Option<u32>,
 }

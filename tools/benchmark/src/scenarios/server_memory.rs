@@ -7,7 +7,7 @@ use urd_tools::process::anonymous_bytes;
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct ServerMemoryArgs {
-    /// Process of a server on this machine, whose memory for each watcher is reported, without pages of files
+    /// Process id of a server on this machine, to report its anonymous memory per watcher
     #[arg(long, value_name = "PID")]
     server_pid: Option<u32>,
 }

@@ -72,7 +72,7 @@ pub(crate) struct Site {
     pub(crate) record: RefCell<Record>,
     gate: Arc<Gate>,
     begun: Cell<Begun>,
-    /// No further requests start.
+    /// Whether the scenario has ended this thread's load, so that its clients start no more requests.
     stopped: Cell<bool>,
     failover: Option<FailoverPlan>,
     /// The server of each of the thread's connections.
@@ -170,7 +170,7 @@ impl Site {
         self.begun.get() == Begun::Yes
     }
 
-    /// The channel for stream number `nth` of the thread.
+    /// The gRPC connection for the load thread's stream number `nth`. Streams use the thread's connections round-robin.
     pub(crate) fn channel(&self, nth: usize) -> Rc<Channel> {
         let channels = self.channels.borrow();
         channels[nth % channels.len()].clone()

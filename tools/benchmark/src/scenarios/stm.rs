@@ -46,7 +46,7 @@ pub(crate) struct StmArgs {
     /// Percentage of its keys that a transaction writes
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(..=100))]
     txn_wr_percent: u64,
-    /// How transactions are isolated
+    /// Kind of locking around each transaction
     #[arg(long, default_value = "stm")]
     stm_locker: Locker,
     /// Bytes of a value
@@ -120,7 +120,7 @@ impl Stm {
         let seed = mixed(self.seed, number);
         let mut chosen = BTreeSet::new();
         let choose = |nth| {
-            // Draw a random key. If it is already chosen, take the next free one: drawing until a free key comes could take long.
+            // Draw a random key. If this transaction already has it, take the next unused one: drawing again could take long.
             let drawn = below(mixed(seed, nth), self.args.keys);
             let near = (0..wanted).map(|step| (drawn + step) % self.args.keys);
             let mut free = near.filter(|&number| chosen.insert(number));

@@ -15,15 +15,15 @@ const FROM_HERE_ON: &str = "\0";
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TxnMixedArgs {
-    /// First key of the ranges; all keys by default
+    /// First key that each range request reads; the lowest key by default
     #[arg(id = "mixed-key", value_name = "KEY", default_value = FROM_HERE_ON, hide_default_value = true)]
     begin: String,
     #[command(flatten)]
     pub(crate) amount: Amount,
-    /// End of the ranges, exclusive; an alternative to --end-key
+    /// End key of each range request, exclusive; an alternative to --end-key
     #[arg(id = "mixed-end", value_name = "END", conflicts_with = "end_key")]
     end: Option<String>,
-    /// End of the ranges, exclusive; none if not given
+    /// End key of each range request, exclusive; no upper bound by default
     #[arg(long)]
     end_key: Option<String>,
     /// Maximum number of keys in the response to a range; 0 is no limit

@@ -26,10 +26,10 @@ pub(crate) struct WatchArgs {
     /// Watchers on each stream
     #[arg(long, default_value_t = 100)]
     watch_per_stream: u64,
-    /// Number of watched keys. Watchers and puts take turns over them
+    /// Number of watched keys. Watchers and puts are spread over them round robin
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     watched_key_total: u32,
-    /// Let every watcher watch the common prefix of these keys instead of one key
+    /// Let every watcher watch the common prefix of all watched keys instead of one key
     #[arg(long)]
     prefix: bool,
     /// Puts per second on a fixed schedule; 0 starts each when the previous one has its response
@@ -50,7 +50,7 @@ pub(crate) struct WatchArgs {
     /// Bytes of a value, which begins with the time of its put
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(VALUE_BYTES_MIN as i64..))]
     val_size: u32,
-    /// Request the previous pair with each event
+    /// Request the previous key-value pair with each event
     #[arg(long)]
     prevkv: bool,
     /// Request progress notifications

@@ -37,7 +37,7 @@ pub(crate) struct WatchLatencyArgs {
     /// Watchers on each stream
     #[arg(long, default_value_t = 10)]
     watchers_per_stream: u64,
-    /// Puts per second on a fixed schedule; 0 puts when all events of the previous put have arrived
+    /// Puts per second on a fixed schedule; with 0, each put is sent once all events of the previous one have arrived
     #[arg(long, default_value_t = 100)]
     put_rate: u64,
     /// Number of puts; 1000 unless --duration ends the run
@@ -49,7 +49,7 @@ pub(crate) struct WatchLatencyArgs {
     /// Bytes of a value, which begins with the time of its put
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(VALUE_BYTES_MIN as i64..))]
     val_size: u32,
-    /// Request the previous pair with each event
+    /// Request the key's previous value with each event
     #[arg(long)]
     prevkv: bool,
     #[command(flatten)]

@@ -60,7 +60,7 @@ pub(super) struct Writes {
     measure: Measure,
     /// The number of acknowledged writes to each watched key or prefix.
     acknowledged: Vec<AtomicU64>,
-    /// Threads that may still write.
+    /// Number of benchmark threads that may still write to watched keys.
     writing: AtomicUsize,
     /// Events that the watchers of all threads have received.
     received: AtomicU64,
@@ -84,7 +84,7 @@ impl Writes {
         self.writing.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Reports that the thread has no open write and will not start one.
+    /// Records that the calling thread has no write to a watched key in flight, and will not start another.
     pub(super) fn writer_goes(&self) {
         self.writing.fetch_sub(1, Ordering::SeqCst);
     }
@@ -244,7 +244,7 @@ impl Feed {
         Ok(())
     }
 
-    /// Receives events until the stream ends or an event is wrong. Returns the reason.
+    /// Receives watch events until the stream ends or a check fails, such as for a duplicate event. Returns the error text.
     pub(super) async fn receive_events(&self, site: &Site, writes: &Writes) -> String {
         loop {
             let taken = self.next().await.and_then(|message| self.absorb(site, writes, message));
@@ -308,7 +308,7 @@ impl Feed {
     }
 }
 
-/// Records the delays of an event that arrived at `at`.
+/// Records the delay from a write's response until its event arrived at `at`; with `FromPutToo`, also from the put's due time.
 pub(super) fn time(site: &Site, writes: &Writes, event: &Event, at: Instant) {
     let Some(pair) = &event.kv else { return };
     let moment = |ns| site.arrivals.start() + Duration::from_nanos(ns);

@@ -55,7 +55,7 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Connects. The timeout does not include the TLS handshake.
+    /// Connects to the gRPC server at `address`, with TLS if `encryption` is given. `timeout` does not cover the TLS handshake.
     pub async fn connect(
         address: &Address,
         encryption: Option<Encryption>,
@@ -123,7 +123,7 @@ impl Transport {
     pub async fn open<T>(&mut self, connection: &mut Connection<T>) -> Result<(), TransportError> {
         poll_fn(|cx| {
             while !connection.is_open() {
-                // Wait for the server's settings even if the socket's send buffer is full: a later poll sends the rest.
+                // Read the server's SETTINGS even if the socket's send buffer is full: a later poll sends the unsent output.
                 if let Poll::Ready(Err(error)) = self.poll_send(cx, connection) {
                     return Poll::Ready(Err(error));
                 }

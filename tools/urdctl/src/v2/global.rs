@@ -48,7 +48,7 @@ pub(crate) struct Global {
     /// Timeout of a command, except watches
     #[arg(long, global = true, default_value = "5s", value_parser = go::duration, value_name = "TIME")]
     pub(super) total_timeout: Duration,
-    /// Client certificate, PEM; also as ETCDCTL_CERT_FILE
+    /// Client certificate to present to the members, PEM; also as ETCDCTL_CERT_FILE
     #[arg(long, global = true, value_name = "FILE")]
     cert_file: Option<PathBuf>,
     /// Private key of --cert-file, PEM; also as ETCDCTL_KEY_FILE
@@ -60,7 +60,7 @@ pub(crate) struct Global {
     /// Domain whose SRV records name the members, instead of --endpoints; also as ETCDCTL_DISCOVERY_SRV
     #[arg(short = 'D', long, global = true, value_name = "DOMAIN")]
     discovery_srv: Option<String>,
-    /// Accept members without TLS, and certificates that do not name the domain
+    /// Accept members without TLS, and certificates that do not name the domain of --discovery-srv
     #[arg(long, global = true)]
     insecure_discovery: bool,
     /// Print the version of urdctl
@@ -87,8 +87,8 @@ impl Global {
         }
     }
 
-    /// The endpoints from `--endpoints`, else `--endpoint`, else `--peers`, else the default. A flag that is not set first falls
-    /// back to its `ETCDCTL_*` variable.
+    /// The endpoints from `--endpoints`, else `--endpoint`, else `--peers`, else the default. Each flag's `ETCDCTL_*` variable is
+    /// tried before the next flag.
     fn given_endpoints(&self) -> Vec<String> {
         let variable = |name: &str| std::env::var(name).unwrap_or_default();
         let given = [

@@ -55,10 +55,10 @@ pub(crate) struct SetArgs {
     /// Seconds until the key expires
     #[arg(long, default_value = "0", value_parser = go::flag_number)]
     ttl: i64,
-    /// Only if the current value is this
+    /// Set the key only if its current value is VALUE
     #[arg(long, default_value = "", hide_default_value = true, value_name = "VALUE")]
     swap_with_value: String,
-    /// Only if this is the index of the last change
+    /// Set the key only if its last change has this index
     #[arg(long, default_value = "0", value_parser = go::flag_number, value_name = "INDEX")]
     swap_with_index: i64,
 }
@@ -114,10 +114,10 @@ pub(crate) struct RmArgs {
     /// Remove a directory with its content
     #[arg(short, long)]
     recursive: bool,
-    /// Only if the current value is this
+    /// Remove the key only if its current value is VALUE
     #[arg(long, default_value = "", hide_default_value = true, value_name = "VALUE")]
     with_value: String,
-    /// Only if this is the index of the last change
+    /// Remove the key only if its last change has this index
     #[arg(long, default_value = "0", value_parser = go::flag_number, value_name = "INDEX")]
     with_index: i64,
 }

@@ -17,7 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
 pub(crate) struct HealthArgs {
-    /// Repeat every 10 seconds until interrupted
+    /// Repeat the health check every 10 seconds until interrupted
     #[arg(short, long)]
     forever: bool,
 }

@@ -24,25 +24,25 @@ pub(crate) struct WatchArgs {
     /// Begin with the changes after this index
     #[arg(long, default_value = "0", value_parser = go::flag_number, value_name = "INDEX")]
     after_index: i64,
-    /// Include all keys below
+    /// Also watch all keys below KEY
     #[arg(short, long)]
     recursive: bool,
 }
 
-/// The program gets ETCD_WATCH_ACTION, ETCD_WATCH_MODIFIED_INDEX, ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its
-/// environment.
+/// The program that runs for each change gets ETCD_WATCH_ACTION, ETCD_WATCH_MODIFIED_INDEX, ETCD_WATCH_KEY and ETCD_WATCH_VALUE
+/// in its environment.
 #[derive(Debug, Args)]
 #[command(override_usage = "urdctl exec-watch [options] <key> -- <command> [args...]")]
 pub(crate) struct ExecWatchArgs {
     #[arg(value_name = "KEY")]
     words: Vec<OsString>,
-    /// The program and its arguments
+    /// The program to run for each change, and its arguments
     #[arg(last = true, value_name = "PROGRAM")]
     program: Vec<OsString>,
     /// Begin with the changes after this index
     #[arg(long, default_value = "0", value_parser = go::flag_number, value_name = "INDEX")]
     after_index: i64,
-    /// Include all keys below
+    /// Also watch all keys below KEY
     #[arg(short, long)]
     recursive: bool,
 }
@@ -125,7 +125,7 @@ pub(crate) fn exec_watch(global: &Global, args: ExecWatchArgs) -> Result<(), Fai
             ("ETCD_WATCH_VALUE", response.node.value.into()),
         ];
         let words = program.clone();
-        // Run the program in a thread, so that the next change does not wait for it.
+        // Run the program of `exec-watch` from a new thread, so that the next change does not wait for it to exit.
         std::thread::spawn(move || {
             if let Err(failure) = process::run(&words, &variables) {
                 eprintln!("Error:  {failure}");

@@ -17,19 +17,19 @@ use crate::output::print;
 pub(crate) enum CheckCommand {
     /// Put at a fixed rate for a minute, and check throughput and latency
     Perf(PerfArgs),
-    /// Put a number of pairs, and print how much memory they take at the first endpoint
+    /// Put many key-value pairs, and print how much memory they take at the first endpoint
     Datascale(datascale::DatascaleArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct PerfArgs {
-    /// Size of the load: small, medium, large or xLarge; or s, m, l or xl
+    /// Size of the write load: small, medium, large or xLarge; or s, m, l or xl
     #[arg(long, default_value = "s")]
     load: String,
-    /// Prefix of the keys
+    /// Prefix of the keys that the check writes
     #[arg(long, default_value = "/etcdctl-check-perf/")]
     prefix: String,
-    /// Duration of the load; 60s in etcdctl
+    /// How long the check puts keys; 60s in etcdctl
     #[arg(long, default_value = "60s", value_parser = go::duration, value_name = "TIME")]
     duration: Duration,
     #[command(flatten)]

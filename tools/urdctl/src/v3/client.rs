@@ -181,7 +181,7 @@ impl Client {
         })
     }
 
-    /// Makes the next call use the next endpoint.
+    /// Makes the next call connect to the next of this client's configured endpoints.
     pub(crate) fn disconnect(&self) {
         self.0.advance();
     }
@@ -357,7 +357,7 @@ impl From<Broken> for Failure {
     }
 }
 
-/// Parses an endpoint of a flag.
+/// Parses an endpoint, such as an item of `--endpoints`.
 fn target(endpoint: &str) -> Result<Target, Failure> {
     endpoint.parse().map_err(|error| {
         Failure::bad_arguments(format!("endpoint {endpoint} cannot be used: {error}"))
@@ -386,7 +386,7 @@ fn reason(status: &Status) -> String {
     status.source().map_or_else(|| status.message().to_owned(), first_cause)
 }
 
-/// The text of a server's error: for etcd's errors only the message, for others gRPC's form.
+/// The text of a server's error: only the message if it begins with `etcdserver: `, else `rpc error: code = ... desc = ...`.
 pub(crate) fn error_text(status: &Status) -> String {
     if status.message().starts_with("etcdserver: ") {
         return status.message().to_owned();

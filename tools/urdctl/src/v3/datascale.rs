@@ -17,10 +17,10 @@ const PAIR_BYTES: usize = 1024;
 
 #[derive(Debug, Args)]
 pub(crate) struct DatascaleArgs {
-    /// Size of the load: small, medium, large or xLarge; or s, m, l or xl
+    /// How many keys to write: small, medium, large or xLarge; or s, m, l or xl
     #[arg(long, default_value = "s")]
     load: String,
-    /// Prefix of the keys
+    /// Prefix of the keys that the check writes
     #[arg(long, default_value = "/etcdctl-check-datascale/")]
     prefix: String,
     #[command(flatten)]

@@ -23,14 +23,14 @@ use crate::failure::Failure;
 /// Seconds after which another candidate wins if this client fails.
 const TTL: i64 = 60;
 
-/// Campaign with a proposal, or print the leader (-l)
+/// Campaign in an election, or print its leader (-l)
 #[derive(Debug, Args)]
 #[command(override_usage = "urdctl elect <election-name> [proposal]")]
 pub(crate) struct ElectArgs {
-    /// `ELECTION [PROPOSAL]`
+    /// `ELECTION [PROPOSAL]`; PROPOSAL is the value that this candidate announces as the leader
     #[arg(value_name = "ELECTION")]
     words: Vec<OsString>,
-    /// Only print the leader
+    /// Print the election's leader instead of campaigning
     #[arg(short, long)]
     listen: bool,
 }

@@ -51,7 +51,7 @@ pub(crate) async fn run(global: &Global, args: EndpointArgs) -> Result<(), Failu
     }
 }
 
-/// The given endpoints, or those that the cluster's members advertise.
+/// The endpoints of `client`, or with `cluster` the client URLs of all members.
 pub(crate) async fn endpoints(client: &Client, cluster: bool) -> Result<Vec<String>, Failure> {
     if !cluster {
         return Ok(client.endpoints().to_vec());

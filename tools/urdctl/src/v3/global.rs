@@ -31,7 +31,7 @@ pub(crate) struct Global {
     /// Timeout for connecting to an endpoint
     #[arg(long, global = true, default_value = "2s", value_parser = go::duration, value_name = "TIME")]
     pub dial_timeout: Duration,
-    /// Timeout of a short command, without the time to connect
+    /// Timeout of a short-running command such as get or put, without the time to connect
     #[arg(long, global = true, default_value = "5s", value_parser = go::duration, value_name = "TIME")]
     pub command_timeout: Duration,
     /// Interval of keepalive pings on a quiet connection; 10s at least
@@ -53,7 +53,7 @@ pub(crate) struct Global {
     /// Accept any server certificate (only for tests: the server may be anyone)
     #[arg(long, global = true)]
     pub insecure_skip_tls_verify: bool,
-    /// Client certificate, PEM
+    /// TLS client certificate to present to the endpoints, PEM
     #[arg(long, global = true, value_name = "FILE")]
     pub cert: Option<String>,
     /// Private key of --cert, PEM
@@ -74,10 +74,10 @@ pub(crate) struct Global {
     /// Domain whose SRV records name the endpoints, instead of --endpoints
     #[arg(short, long, global = true, value_name = "DOMAIN")]
     pub discovery_srv: Option<String>,
-    /// Suffix of the records' service names, for several clusters in one domain
+    /// Suffix of the service names in the SRV records of --discovery-srv, for several clusters in one domain
     #[arg(long, global = true, value_name = "NAME")]
     pub discovery_srv_name: Option<String>,
-    /// Accept endpoints without TLS; false also requires certificates that name the domain
+    /// Accept endpoints without TLS from --discovery-srv; false requires TLS, and certificates that name that flag's domain
     #[arg(long, global = true, action = ArgAction::Set, default_value = "true", value_parser = go::flag_bool, num_args = 0..=1,
         require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub insecure_discovery: bool,
@@ -93,7 +93,7 @@ impl Global {
         Some(Discovery { domain, name, is_insecure: self.insecure_discovery })
     }
 
-    /// Endpoints from DNS, or else those of `--endpoints`.
+    /// The endpoints from DNS if `--discovery-srv` is given, or else those of `--endpoints`.
     pub(crate) fn endpoints(&self) -> Result<Vec<String>, Failure> {
         match self.discovery() {
             Some(discovery) => discovery.endpoints().map_err(Failure::error),

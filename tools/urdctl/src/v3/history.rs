@@ -27,7 +27,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 /// compaction has removed, see `urdutl archive log`.
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArgs {
-    /// A key, or the beginning of keys
+    /// The key whose changes to list, or with --prefix a key prefix
     #[arg(value_name = "KEY")]
     word: OsString,
     /// List the changes of all keys that begin with KEY

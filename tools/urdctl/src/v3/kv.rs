@@ -52,22 +52,22 @@ pub(crate) struct GetArgs {
     /// Print only the keys
     #[arg(long)]
     keys_only: bool,
-    /// Print only the number of keys; with --write-out=fields
+    /// Print only the number of keys; needs --write-out=fields
     #[arg(long)]
     count_only: bool,
     /// Print only the values, in simple output
     #[arg(long)]
     print_value_only: bool,
-    /// Lowest create revision
+    /// Get only keys with at least this create revision
     #[arg(long, default_value = "0", value_parser = go::flag_number)]
     min_create_rev: i64,
-    /// Highest create revision
+    /// Get only keys with at most this create revision; 0 means no limit
     #[arg(long, default_value = "0", value_parser = go::flag_number)]
     max_create_rev: i64,
-    /// Lowest mod revision
+    /// Get only keys with at least this mod revision
     #[arg(long, default_value = "0", value_parser = go::flag_number)]
     min_mod_rev: i64,
-    /// Highest mod revision
+    /// Get only keys with at most this mod revision; 0 means no limit
     #[arg(long, default_value = "0", value_parser = go::flag_number)]
     max_mod_rev: i64,
     /// Use the RangeStream call, for ranges that are too large for one response
@@ -88,13 +88,13 @@ pub(crate) struct PutArgs {
     /// The lease to attach the key to, in hexadecimal
     #[arg(long, default_value = "0")]
     lease: String,
-    /// Print the previous pair
+    /// Print the key and its previous value
     #[arg(long)]
     prev_kv: bool,
-    /// Keep the value
+    /// Keep the key's current value
     #[arg(long)]
     ignore_value: bool,
-    /// Keep the lease
+    /// Keep the key's current lease
     #[arg(long)]
     ignore_lease: bool,
 }
@@ -115,7 +115,7 @@ pub(crate) struct DelArgs {
     /// Delete all keys from KEY on, in byte order
     #[arg(long)]
     from_key: bool,
-    /// Delete from KEY to RANGE_END without a delay
+    /// Delete from KEY to RANGE_END at once, without a warning and time to interrupt
     #[arg(long)]
     range: bool,
 }

@@ -20,7 +20,7 @@ pub(crate) enum LeaseCommand {
     /// Grant a lease
     #[command(override_usage = "urdctl lease grant <ttl>")]
     Grant {
-        /// Seconds
+        /// Time to live of the lease, in seconds
         #[arg(value_name = "TTL")]
         words: Vec<String>,
     },
@@ -37,7 +37,7 @@ pub(crate) enum LeaseCommand {
         /// ID of the lease, in hexadecimal
         #[arg(value_name = "LEASE")]
         words: Vec<String>,
-        /// Print its keys too
+        /// Also print the keys that are attached to the lease
         #[arg(long)]
         keys: bool,
     },

@@ -162,7 +162,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The cleanup after `check perf` and `check datascale`.
 #[derive(Debug, Args)]
 pub(crate) struct After {
-    /// Compact up to the last revision after the check
+    /// After the check, compact the history up to the deletion of the check's keys
     #[arg(long)]
     pub auto_compact: bool,
     /// Defragment all endpoints after the check

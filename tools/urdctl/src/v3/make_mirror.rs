@@ -47,7 +47,7 @@ pub(crate) struct MakeMirrorArgs {
     /// Prefix at the destination, instead of --prefix
     #[arg(long, default_value = "", hide_default_value = true)]
     dest_prefix: String,
-    /// Remove the prefix at the destination
+    /// Strip --prefix from the keys that are written to the destination
     #[arg(long)]
     no_dest_prefix: bool,
     /// Client certificate for the destination, PEM

@@ -50,7 +50,7 @@ pub(crate) enum MemberCommand {
     ///
     /// Simple output has, separated by commas: id, status, name, peer URLs, client URLs, and whether it is a learner.
     List {
-        /// Linearizable (l) or serializable (s)
+        /// Linearizable (l) or serializable (s) read of the member list
         #[arg(long, default_value = "l")]
         consistency: String,
         #[arg(hide = true)]
@@ -142,7 +142,7 @@ async fn add(
     ))
 }
 
-/// The line of simple output that reports a change of a member.
+/// The line that reports a membership change with `--write-out=simple`: `Member ID VERB cluster ID`.
 fn line(id: u64, verb: &str, header: &Option<pb::ResponseHeader>) -> String {
     format!("Member {id:16x} {verb} cluster {:16x}\n", header.unwrap_or_default().cluster_id)
 }

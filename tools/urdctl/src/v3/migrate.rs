@@ -21,22 +21,22 @@ const NEXT_STEPS: &str =
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MigrateCommand {
-    /// Print the progress of the copy of etcd, or the clients that are left there
+    /// Print the progress of the migration and, once it has finished, the clients that still use etcd
     Status,
     /// Stop writes at the source, which is etcd or Urd, and allow them at this cluster
     Finish {
-        /// Run the checks without a change
+        /// Only check whether the migration can finish, and change nothing
         #[arg(long)]
         dry_run: bool,
-        /// The source is lost for good: allow writes here without it. Its last changes may be missing
+        /// The source cluster is lost for good: allow writes at this cluster anyway. The source's last changes may be missing
         #[arg(long)]
         source_lost: bool,
-        /// With --source-lost: what to add to the revision. It must exceed the number of missing revisions
+        /// With --source-lost: add this to the cluster's revision. It must exceed the number of revisions that were not copied
         #[arg(long, requires = "source_lost", value_name = "N", default_value = "1000000000",
             value_parser = clap::value_parser!(i64).range(1..))]
         bump_revision: i64,
     },
-    /// After finish: declare that etcd is stopped, so that its leases may expire
+    /// After `migrate finish`: declare that etcd is stopped, so that the leases copied from it may expire
     Release,
     /// Abort the migration. etcd continues as before
     Abort,
@@ -158,7 +158,7 @@ fn describe_remains(remains: &urdpb::Remains, is_reached: bool) -> Vec<String> {
     lines
 }
 
-/// The number of leases, and the first ids.
+/// Formats the number of `leases`, followed by up to `LEASES_SHOWN` of their ids.
 fn ids(leases: &[i64]) -> String {
     let shown: Vec<String> =
         leases.iter().take(LEASES_SHOWN).map(|id| format!("{id:016x}")).collect();

@@ -58,7 +58,7 @@ use crate::output::print;
 
 /// A command-line client for etcd's v3 API, with etcdctl's commands and output.
 ///
-/// Exit codes are those of etcdctl: 0, success; 1, an error, also of the server; 2, a lease or the cluster could not be
+/// Exit codes are those of etcdctl: 0, success; 1, an error of urdctl or the server; 2, a lease or the cluster could not be
 /// reached; 3, invalid standard input; 4, invalid value of a flag; 5, interrupted; 128, wrong arguments.
 #[derive(Debug, Parser)]
 #[command(name = "urdctl", disable_version_flag = true, infer_subcommands = true)]

@@ -37,7 +37,7 @@ pub(crate) fn pass_on(program: &Command, line: &[OsString]) -> Result<(), Failur
     Err(Failure::error(format!("this command needs urdutl: start {}: {error}", tool.display())))
 }
 
-/// The arguments for `urdutl`: those of `line` without the flags for connections. `None` for other commands.
+/// The arguments for `urdutl`: those of `line` without the flags for connections. `None` if `urdctl` runs the command itself.
 fn arguments(program: &Command, line: &[OsString]) -> Option<Vec<OsString>> {
     let flags = FLAGS.map(|name| Arg::new(name).long(name).action(ArgAction::Set));
     let snapshot = |snapshot: Command| {

@@ -27,13 +27,13 @@ struct Waiter {
     revision: i64,
 }
 
-/// The range of the keys in the queue `name`.
+/// The key range `NAME/`, which has a key for each session that holds or waits for the lock or election `name`.
 pub(super) fn keys_of(name: &[u8]) -> Span {
     Span::of_prefix([name, b"/"].concat().into())
 }
 
-/// Joins the queue `name` with a new session of `ttl` seconds, and runs `hold` once its key is the first. `hold` gets the
-/// response with that key. Leaves the queue in the end, also after an error or an interruption.
+/// Queues for the lock or election `name` with a new session of `ttl` seconds, and runs `hold` once the session's key is the
+/// oldest. `hold` gets a range response with that key. Leaves the queue in the end, also after an error or an interruption.
 pub(crate) async fn hold_first_place(
     client: Rc<Client>,
     ttl: i64,
@@ -77,7 +77,7 @@ impl Waiter {
         Ok(Waiter { client, queue, key, revision })
     }
 
-    /// Waits until the session's key is the oldest in the queue. Returns a range response with that key.
+    /// Waits until the session's key is the oldest of the lock or election. Returns a range response with that key.
     async fn wait(&self) -> Result<pb::RangeResponse, Failure> {
         loop {
             let in_front = pb::RangeRequest {

@@ -71,7 +71,7 @@ pub(crate) async fn renew(client: &Client, id: i64) -> Result<pb::LeaseKeepAlive
 async fn try_to_renew(client: &Client, id: i64) -> Result<pb::LeaseKeepAliveResponse, Broken> {
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
     let requests = tokio_stream::wrappers::ReceiverStream::new(receiver);
-    // Cannot fail: the channel is new and holds one request.
+    // Cannot fail: the channel is empty, and has capacity for one request.
     sender.try_send(pb::LeaseKeepAliveRequest { id }).ok();
     let mut responses = client.stream(&LEASE_KEEP_ALIVE, requests, false).await?;
     let failed = |status| Broken::Status(client.endpoint(), status);

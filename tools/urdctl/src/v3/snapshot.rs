@@ -29,7 +29,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) enum SnapshotCommand {
     /// Save the data of one member, which --endpoints names
     ///
-    /// There is no time limit unless --command-timeout sets one. The file gets its name when it is complete.
+    /// There is no time limit unless --command-timeout sets one. The file is named FILE.part until it is complete.
     #[command(override_usage = "urdctl snapshot save <filename>")]
     Save {
         #[arg(value_name = "FILE")]
@@ -70,7 +70,7 @@ pub(crate) async fn run(global: &Global, command: SnapshotCommand) -> Result<(),
     if version.is_empty() { Ok(()) } else { print(format!("Server version {version}\n")) }
 }
 
-/// Downloads a snapshot to `part` and renames it to `path`. Returns the version that the server reports.
+/// Downloads a snapshot to `part` and renames it to `path`. Returns the server's etcd version, empty if it sends none.
 async fn save(client: &Client, part: &Path, path: &Path) -> Result<String, Failure> {
     let mut file = Writer::create(part)?;
     let mut stream =

@@ -27,7 +27,7 @@ pub(crate) enum UserCommand {
         #[arg(long, action = ArgAction::Set, default_value = "true", value_parser = go::flag_bool, num_args = 0..=1,
             require_equals = true, default_missing_value = "true", value_name = "BOOL")]
         interactive: bool,
-        /// The password
+        /// The new user's password
         #[arg(long, value_name = "PASSWORD")]
         new_user_password: Option<String>,
         /// Create a user without a password, for authentication by the common name of a certificate

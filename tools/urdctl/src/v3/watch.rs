@@ -54,7 +54,7 @@ struct Flags {
     /// The revision to begin with; 0 means new events only
     #[arg(long, default_value = "0", value_parser = go::flag_number)]
     rev: i64,
-    /// Print the previous pairs too
+    /// Also print the key-value pair as it was before each event
     #[arg(long)]
     prev_kv: bool,
     /// Let the server send progress notifications
@@ -62,7 +62,7 @@ struct Flags {
     progress_notify: bool,
 }
 
-/// A line of `watch -i`.
+/// The arguments of one `watch` command that `watch -i` reads from standard input.
 #[derive(Debug, Parser)]
 #[command(no_binary_name = true, disable_help_flag = true)]
 struct Line {
@@ -197,7 +197,7 @@ async fn run_for_events(program: &[OsString], response: &pb::WatchResponse) -> R
 enum Input {
     Watch(Line),
     Progress,
-    /// An invalid line, with the warning to print. The command continues.
+    /// An invalid input line of `watch -i`, with the warning to print. Later lines are still read.
     Invalid(String),
 }
 

@@ -140,7 +140,7 @@ impl Cache {
         site: &Rc<Site>,
         nth: u64,
     ) -> Result<Rc<Cache>, String> {
-        // Every second cache lists over RangeStream, as API servers do since Kubernetes 1.37. Earlier ones list in pages.
+        // Odd-numbered caches prefer to list over RangeStream, as Kubernetes does since 1.37. The others follow `--list-stream`.
         let listing = if nth % 2 == 1 { Listing::Stream } else { plan.listing() };
         let cache = Cache {
             plan: plan.clone(),
@@ -261,7 +261,7 @@ impl Cache {
             let revision = response.header.map_or(0, |header| header.revision);
             return contents.progress(revision).map_err(Ended::Wrong);
         }
-        // Count and time only the events of the load, not those of the objects that were created before it.
+        // Count and time only the events of the measured writes, not those from creating the initial objects.
         let first = self.plan.revision.load(Ordering::SeqCst) + 1;
         for event in &response.events {
             contents.apply(event).map_err(Ended::Wrong)?;
@@ -283,7 +283,7 @@ impl Cache {
             Ok(())
         };
         within(timeout, "a cache's progress to the last revision", as_new).await?;
-        // Skip the comparison for a cache whose watch has failed: that error is already counted.
+        // Do not compare the cache with the listed objects if its watch has failed: that error is already counted.
         if self.broken.get() { Ok(()) } else { self.contents.borrow().compare(listed) }
     }
 }

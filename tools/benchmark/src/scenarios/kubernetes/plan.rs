@@ -24,54 +24,54 @@ use crate::scenarios::watching::{Measure, WatchingArgs, Writes};
 pub(crate) struct KubernetesArgs {
     #[command(flatten)]
     pub(crate) amount: Amount,
-    /// Weight of creations in the mix
+    /// Relative share of requests that create an object
     #[arg(long, default_value_t = 10)]
     create_weight: u32,
-    /// Weight of updates in the mix
+    /// Relative share of requests that update an object
     #[arg(long, default_value_t = 60)]
     update_weight: u32,
-    /// Weight of deletions in the mix
+    /// Relative share of requests that delete an object
     #[arg(long, default_value_t = 10)]
     delete_weight: u32,
-    /// Weight of reads of one object in the mix
+    /// Relative share of requests that read one object
     #[arg(long, default_value_t = 9)]
     get_weight: u32,
-    /// Weight of lists of all objects in the mix
+    /// Relative share of requests that list all objects
     #[arg(long, default_value_t = 1)]
     list_weight: u32,
-    /// Weight of creations of Event objects, which have leases, in the mix; 0 grants no lease
+    /// Relative share of requests that create an Event object, which has a lease; with 0 no lease is granted
     #[arg(long, default_value_t = 10)]
     event_weight: u32,
-    /// Percentage of updates that have an outdated revision first
+    /// Percentage of updates whose first attempt uses an outdated revision, to simulate a conflict
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(..=100))]
     pub(super) conflict_percent: u64,
-    /// Number of objects before the load
+    /// Number of objects to create before the measured load begins
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) objects: u64,
     /// Bytes of an object. By default 1 to 20 KB, mostly small
     #[arg(long)]
     val_size: Option<u32>,
-    /// Prefix of the objects. API servers do not read the default one
+    /// Key prefix of the objects. Real Kubernetes API servers do not read keys under the default prefix
     #[arg(long, default_value = "/registry/benchmark/pods/")]
     pub(super) prefix: String,
     /// Prefix of the Event objects
     #[arg(long, default_value = "/registry/benchmark/events/")]
     pub(super) event_prefix: String,
-    /// Number of caches that list and watch the prefix, each over its own connection
+    /// Number of simulated API server caches that list and watch --prefix, each over its own connection
     #[arg(long, default_value_t = 3)]
     pub(super) watchers: u64,
-    /// How often a cache requests the progress of its watch; 0 for never. etcd before 3.4.25 and 3.5.8 may report
-    /// progress before events that it covers, which is an error here
+    /// How often each of the --watchers requests a progress notification; 0 for never. etcd before 3.4.25 and 3.5.8 may send one
+    /// before events that it covers, which the benchmark treats as an error
     #[arg(long, default_value = "100ms", value_parser = duration)]
     pub(super) progress_interval: Duration,
-    /// Interval of compactions, each up to the revision of the previous time; 0 for none
+    /// Interval of compactions, each up to the revision that was current one interval earlier; 0 for none
     #[arg(long, default_value = "5m", value_parser = duration)]
     pub(super) compaction_interval: Duration,
     /// Maximum number of objects in a page of a list
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(i64).range(1..))]
     page: i64,
-    /// List only over RangeStream, which etcd has since 3.7. By default clients list in pages, and every second cache
-    /// over RangeStream if the server has it
+    /// List only over RangeStream, which etcd has since 3.7. By default lists are paginated, except that half of the --watchers
+    /// use RangeStream if the server has it
     #[arg(long)]
     list_stream: bool,
     #[command(flatten)]
@@ -179,7 +179,7 @@ impl Kubernetes {
         if self.args.list_stream { Listing::Stream } else { Listing::Pages }
     }
 
-    /// A request for all objects of the prefix.
+    /// A range request that lists the Kubernetes objects under `--prefix`.
     pub(super) fn list(&self, listing: Listing) -> RangeRequest {
         let range_end = prefix_end(self.args.prefix.as_bytes());
         let limit = if listing == Listing::Stream { 0 } else { self.args.page };

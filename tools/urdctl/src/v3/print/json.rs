@@ -72,7 +72,7 @@ fn base64(bytes: &[u8]) -> String {
     format!("\"{}\"", BASE64.encode(bytes))
 }
 
-/// A header's JSON fields without braces and with a comma at the end, to begin an object that has further fields.
+/// A `ResponseHeader`'s JSON fields without braces and with a comma at the end, to begin an object that has further fields.
 fn flattened(header: &Header) -> String {
     let Some(header) = header else { return String::new() };
     let members = of_type("etcdserverpb.ResponseHeader", header);

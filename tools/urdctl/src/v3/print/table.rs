@@ -17,7 +17,7 @@ impl Table {
         self.rows.iter().map(|row| row.join(", ") + "\n").collect()
     }
 
-    /// A table with rules, centred headings in capitals, and cells aligned to the right.
+    /// Formats the table with ASCII borders, centred headings in capitals, and cells aligned to the right.
     pub(crate) fn ruled(&self) -> String {
         let mut widths: Vec<usize> = self.heads.iter().map(|head| head.chars().count()).collect();
         for row in &self.rows {

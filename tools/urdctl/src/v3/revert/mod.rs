@@ -37,19 +37,19 @@ const REFUSALS: [&str; 3] =
 /// meanwhile is left alone. The exit code is 1 if any key is not reverted.
 #[derive(Debug, Args)]
 pub(crate) struct RevertArgs {
-    /// A key, or the beginning of keys
+    /// The key to revert, or with --prefix a key prefix
     #[arg(value_name = "KEY")]
     word: OsString,
     /// Revert all keys that begin with KEY
     #[arg(long)]
     prefix: bool,
-    /// The last revision before the mistake, which `history` shows
+    /// The revision whose values to restore; `history` lists the revisions of a key
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: i64,
     /// Also put back keys whose lease has ended. They get no lease, and never expire
     #[arg(long)]
     without_ended_leases: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
 }

@@ -39,7 +39,7 @@ impl Writer {
         let (ended, written) = oneshot::channel();
         let path = path.to_owned();
         let thread = thread::Builder::new().name("write".to_owned()).spawn(move || {
-            // A failed send is ignored: an interrupted command no longer waits for the result.
+            // Ignore a closed channel: an interrupted command no longer waits for the snapshot file to be written.
             ended.send(write(&Arc::new(file), &path, arriving)).ok();
         });
         thread.map_err(|error| Failure::error(format!("cannot start a thread: {error}")))?;
