@@ -15,7 +15,8 @@ use crate::auth::Secret;
 use crate::rpc::call::{Client, Credentials};
 use crate::rpc::status::Status;
 
-/// Authenticates an HTTP request by password, token, or else client certificate. Returns the user's name and password hash.
+/// Authenticates an HTTP request by password, token, or else client certificate. Returns the user's name and password hash, or
+/// `None` if the credentials are missing or wrong.
 pub(in crate::api) async fn identify<N: Log>(
     node: &Rc<N>,
     client: &Rc<Client>,

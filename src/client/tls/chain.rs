@@ -91,7 +91,8 @@ impl<'a> Search<'a> {
         false
     }
 
-    /// Checks that `issuer` has issued `child`, the last two of `chain`, and whether `chain` leads on to a trusted certificate.
+    /// Tries to extend `chain`, which ends with `child` and then `issuer`, up to a trusted certificate. `Ok(false)` if `issuer`
+    /// has not signed `child`, or leads to no trusted certificate. An error names a certificate that breaks a rule.
     fn complete_through(
         &mut self,
         child: &Certificate,
