@@ -58,8 +58,8 @@ impl Users {
         }
     }
 
-    /// The auth token with which the proxy watches for `identity`. `None` for clients without a token, and for a user none of
-    /// whose tokens the cluster has accepted yet.
+    /// The auth token with which the proxy watches for `identity`. `None` for clients without a token, and until the cluster has
+    /// accepted a token of the user.
     pub(super) fn token(&self, identity: &Identity) -> Option<Bytes> {
         match identity {
             Identity::Guest => None,

@@ -32,8 +32,8 @@ impl Listing {
         Ok(listing)
     }
 
-    /// Lists the bucket's objects whose names sort after the last known one. This misses a base snapshot whose upload ended after
-    /// that of a later log file.
+    /// Lists the bucket's objects whose names sort after the last known one. It misses a base snapshot if a later log file was
+    /// uploaded and listed first.
     pub(super) fn update(&mut self) -> Result<(), Error> {
         let after = self.sizes.last_key_value().map(|(name, _)| name.clone());
         self.client

@@ -23,7 +23,7 @@ pub(crate) enum CheckCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct PerfArgs {
-    /// Size of the write load: small, medium, large or xLarge; or s, m, l or xl
+    /// Size of the write load: small (s), medium (m), large (l) or xLarge (xl)
     #[arg(long, default_value = "s")]
     load: String,
     /// Prefix of the keys that the check writes

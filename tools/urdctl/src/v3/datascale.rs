@@ -17,7 +17,7 @@ const PAIR_BYTES: usize = 1024;
 
 #[derive(Debug, Args)]
 pub(crate) struct DatascaleArgs {
-    /// How many keys to write: small, medium, large or xLarge; or s, m, l or xl
+    /// How many keys to write: small (s), medium (m), large (l) or xLarge (xl)
     #[arg(long, default_value = "s")]
     load: String,
     /// Prefix of the keys that the check writes
