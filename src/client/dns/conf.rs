@@ -1,16 +1,37 @@
-//! Reads `/etc/resolv.conf` as glibc and Go do: what is not understood is skipped. The parser of the crate `domain` stops there.
+//! Reads `/etc/resolv.conf` as glibc and Go do: what is not understood is skipped.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 use std::{env, fs};
 
-use domain::resolv::stub::conf::{ResolvConf, ResolvOptions, SearchList, ServerConf, Transport};
+use simple_dns::Name;
 
 /// Name servers that are used from resolv.conf. Further ones are ignored.
 const SERVERS_MAX: usize = 3;
 
+/// The settings of the DNS resolver, as resolv.conf(5) describes them.
+pub(super) struct Conf {
+    pub(super) servers: Vec<SocketAddr>,
+    /// The domains that are appended to a name without a final dot.
+    pub(super) search: Vec<Name<'static>>,
+    /// A name with at least this many dots is looked up unchanged before the search list is tried.
+    pub(super) ndots: usize,
+    /// How long a name server may take for one query.
+    pub(super) timeout: Duration,
+    /// How often a failing query is sent to each name server.
+    pub(super) attempts: usize,
+    pub(super) is_tcp_only: bool,
+}
+
+impl Default for Conf {
+    fn default() -> Conf {
+        let (servers, search, timeout) = (Vec::new(), Vec::new(), Duration::from_secs(5));
+        Conf { servers, search, ndots: 1, timeout, attempts: 2, is_tcp_only: false }
+    }
+}
+
 /// Reads the resolver's settings from `/etc/resolv.conf`. glibc's variables `LOCALDOMAIN` and `RES_OPTIONS` override that file.
-pub(super) fn of_system() -> ResolvConf {
+pub(super) fn of_system() -> Conf {
     let file = fs::read("/etc/resolv.conf").unwrap_or_default();
     let mut text = String::from_utf8_lossy(&file).into_owned();
     for (keyword, variable) in [("search", "LOCALDOMAIN"), ("options", "RES_OPTIONS")] {
@@ -22,24 +43,24 @@ pub(super) fn of_system() -> ResolvConf {
 }
 
 /// Parses the text of a resolv.conf. Without a search list in `text`, the domain of `host_name` is searched.
-fn parse(text: &str, host_name: &str) -> ResolvConf {
-    let mut conf = ResolvConf::new();
+fn parse(text: &str, host_name: &str) -> Conf {
     let own_domain = host_name.split_once('.').map(|(_, domain)| domain);
-    conf.options.search = search_list(own_domain.into_iter());
+    let mut conf = Conf { search: search_list(own_domain.into_iter()), ..Conf::default() };
     for line in text.lines() {
         let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
         match words.next() {
             Some("nameserver") if conf.servers.len() < SERVERS_MAX => {
-                let address = words.next().and_then(server);
-                conf.servers.extend(address.map(|it| ServerConf::new(it, Transport::UdpTcp)));
+                conf.servers.extend(words.next().and_then(server));
             }
-            Some("domain") => conf.options.search = search_list(words.take(1)),
-            Some("search") => conf.options.search = search_list(words),
-            Some("options") => words.for_each(|word| set(&mut conf.options, word)),
+            Some("domain") => conf.search = search_list(words.take(1)),
+            Some("search") => conf.search = search_list(words),
+            Some("options") => words.for_each(|word| set(&mut conf, word)),
             _ => {}
         }
     }
-    conf.finalize();
+    if conf.servers.is_empty() {
+        conf.servers.push(([127, 0, 0, 1], 53).into());
+    }
     conf
 }
 
@@ -49,22 +70,26 @@ fn server(word: &str) -> Option<SocketAddr> {
     (word, 53).to_socket_addrs().ok()?.next()
 }
 
-fn search_list<'a>(domains: impl Iterator<Item = &'a str>) -> SearchList {
-    let mut list = SearchList::new();
-    domains.filter_map(|domain| domain.parse().ok()).for_each(|domain| list.push(domain));
-    list
+fn search_list<'a>(domains: impl Iterator<Item = &'a str>) -> Vec<Name<'static>> {
+    domains.filter_map(name).collect()
+}
+
+/// Parses a DNS name, which may end with a dot. `None` if it is too long, or has a label that is empty or too long.
+pub(super) fn name(text: &str) -> Option<Name<'static>> {
+    let has_empty_label = text.split_terminator('.').any(str::is_empty) || text.is_empty();
+    Name::new(text).ok().filter(|_| !has_empty_label).map(Name::into_owned)
 }
 
 /// Sets an option. Numbers have the bounds of resolv.conf(5).
-fn set(options: &mut ResolvOptions, word: &str) {
+fn set(conf: &mut Conf, word: &str) {
     let (name, number) = word.split_once(':').unwrap_or((word, ""));
     match (name, number.parse::<usize>()) {
-        ("ndots", Ok(dots)) => options.ndots = dots.min(15),
+        ("ndots", Ok(dots)) => conf.ndots = dots.min(15),
         ("timeout", Ok(seconds)) => {
-            options.timeout = Duration::from_secs(seconds.clamp(1, 30) as u64);
+            conf.timeout = Duration::from_secs(seconds.clamp(1, 30) as u64);
         }
-        ("attempts", Ok(attempts)) => options.attempts = attempts.clamp(1, 5),
-        ("use-vc", _) => options.use_vc = true,
+        ("attempts", Ok(attempts)) => conf.attempts = attempts.clamp(1, 5),
+        ("use-vc", _) => conf.is_tcp_only = true,
         _ => {}
     }
 }
@@ -73,12 +98,12 @@ fn set(options: &mut ResolvOptions, word: &str) {
 mod tests {
     use super::*;
 
-    fn servers(conf: &ResolvConf) -> Vec<String> {
-        conf.servers.iter().map(|server| server.addr.to_string()).collect()
+    fn servers(conf: &Conf) -> Vec<String> {
+        conf.servers.iter().map(ToString::to_string).collect()
     }
 
-    fn search(conf: &ResolvConf) -> Vec<String> {
-        conf.options.search.as_slice().iter().map(ToString::to_string).collect()
+    fn search(conf: &Conf) -> Vec<String> {
+        conf.search.iter().map(ToString::to_string).collect()
     }
 
     #[test]
@@ -89,8 +114,8 @@ mod tests {
         let conf = parse(text, "host.own.test");
         assert_eq!(servers(&conf), ["10.0.0.1:53", "[::1]:53", "[fe80::1%1]:53"]);
         assert_eq!(search(&conf), ["a.test", "c.test"]);
-        let ResolvOptions { ndots, timeout, attempts, use_vc, .. } = conf.options;
-        assert_eq!((ndots, timeout.as_secs(), attempts, use_vc), (15, 1, 3, true));
+        let Conf { ndots, timeout, attempts, is_tcp_only, .. } = conf;
+        assert_eq!((ndots, timeout.as_secs(), attempts, is_tcp_only), (15, 1, 3, true));
     }
 
     #[test]

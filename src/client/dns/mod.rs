@@ -4,17 +4,18 @@
 //! others. `/etc/resolv.conf` sets the name servers, the search list and the timeout.
 
 mod conf;
+mod exchange;
 
 use std::fmt;
-use std::io;
 
-use domain::base::iana::Rcode;
-use domain::base::name::Name;
-use domain::base::{Message, Rtype};
-use domain::rdata::Srv;
-use domain::resolv::StubResolver;
-use domain::resolv::stub::conf::ResolvOptions;
+use simple_dns::rdata::RData;
+use simple_dns::{CLASS, Name, Packet};
 use tokio::runtime;
+
+use self::conf::Conf;
+
+/// The most CNAME records that are followed in one DNS response.
+const ALIASES_MAX: usize = 20;
 
 /// A server of an SRV record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,9 +87,9 @@ pub fn find(kind: &str, suffix: &str, domain: &str) -> Found {
         }
     };
     let answers = runtime.block_on(async {
-        let resolver = StubResolver::from_conf(conf::of_system());
+        let conf = conf::of_system();
         let (encrypted, plain) =
-            tokio::join!(look_up(&resolver, encrypted, true), look_up(&resolver, plain, false));
+            tokio::join!(look_up(&conf, encrypted, true), look_up(&conf, plain, false));
         [encrypted, plain]
     });
     let mut found = Found::default();
@@ -101,14 +102,10 @@ pub fn find(kind: &str, suffix: &str, domain: &str) -> Found {
     found
 }
 
-async fn look_up(
-    resolver: &StubResolver,
-    name: String,
-    is_encrypted: bool,
-) -> Result<Vec<Server>, Missing> {
+async fn look_up(conf: &Conf, name: String, is_encrypted: bool) -> Result<Vec<Server>, Missing> {
     let mut reason = None;
-    for name in searched(&name, resolver.options()) {
-        match query(resolver, &name, is_encrypted).await {
+    for name in searched(&name, conf) {
+        match query(conf, &name, is_encrypted).await {
             Ok(mut ranked) if !ranked.is_empty() => {
                 ranked.sort_by(|one, other| {
                     let by_chance = || other.chance.total_cmp(&one.chance);
@@ -126,81 +123,59 @@ async fn look_up(
 
 /// The names to look up, in this order: `name` itself, and `name` with each domain of the search list. The list is not used
 /// if `name` ends with a dot.
-fn searched(name: &str, options: &ResolvOptions) -> Vec<String> {
+fn searched(name: &str, conf: &Conf) -> Vec<String> {
     if name.ends_with('.') {
         return vec![name.to_owned()];
     }
-    let domains = options.search.as_slice().iter().filter(|domain| !domain.is_root());
-    let mut names: Vec<String> = domains.map(|domain| format!("{name}.{domain}")).collect();
-    let is_first = name.matches('.').count() >= options.ndots;
+    let mut names: Vec<String> =
+        conf.search.iter().map(|domain| format!("{name}.{domain}")).collect();
+    let is_first = name.matches('.').count() >= conf.ndots;
     names.insert(if is_first { 0 } else { names.len() }, name.to_owned());
     names
 }
 
-async fn query(
-    resolver: &StubResolver,
-    name: &str,
-    is_encrypted: bool,
-) -> Result<Vec<Ranked>, String> {
-    let parsed: Name<Vec<u8>> =
-        name.parse().map_err(|error| format!("invalid DNS name: {error}"))?;
-    let mut answer = resolver.query((&parsed, Rtype::SRV)).await;
-    for _ in 1..resolver.options().attempts {
-        if answer.is_err() {
-            answer = resolver.query((&parsed, Rtype::SRV)).await;
-        }
-    }
-    let answer = answer.map_err(|error| match error.kind() {
-        io::ErrorKind::TimedOut => {
-            "no name server of /etc/resolv.conf has answered in time".to_owned()
-        }
-        _ => format!("cannot query the name servers of /etc/resolv.conf: {error}"),
-    })?;
-    match answer.header().rcode() {
-        Rcode::NOERROR => read(&answer, is_encrypted)
-            .map_err(|error| format!("the name server's answer is malformed: {error}")),
-        Rcode::NXDOMAIN => Ok(Vec::new()),
-        code => Err(format!("the name server answered {code}")),
-    }
+async fn query(conf: &Conf, name: &str, is_encrypted: bool) -> Result<Vec<Ranked>, String> {
+    let name = conf::name(name)
+        .ok_or("invalid DNS name: labels need 1 to 63 bytes, and names at most 253")?;
+    let response = exchange::query(conf, &name).await;
+    let ranked = response.and_then(|it| Ok(read(&Packet::parse(&it)?, &name, is_encrypted)));
+    ranked.map_err(|failure| failure.to_string())
 }
 
-fn read(
-    answer: &Message<impl AsRef<[u8]>>,
-    is_encrypted: bool,
-) -> Result<Vec<Ranked>, domain::base::wire::ParseError> {
-    let answer = answer.for_slice_ref();
-    let Some(owner) = answer.canonical_name() else { return Ok(Vec::new()) };
-    let mut ranked = Vec::new();
-    for record in answer.answer()?.limit_to_in::<Srv<_>>() {
-        let record = record?;
-        let srv = record.data();
-        // The root domain as the target means that the service does not exist.
-        if *record.owner() != owner || srv.target().is_root() {
-            continue;
-        }
-        let host = srv.target().to_string();
-        ranked.push(Ranked {
-            priority: srv.priority(),
-            chance: fastrand::f64().powf(1.0 / f64::from(srv.weight()).max(0.001)),
-            server: Server { is_encrypted, host, port: srv.port() },
-        });
-    }
-    Ok(ranked)
+/// The servers in the SRV records that `response` has for `name`, or for its target if `name` is an alias.
+fn read<'a>(response: &Packet<'a>, name: &Name<'a>, is_encrypted: bool) -> Vec<Ranked> {
+    let records = |owner| {
+        let all = response.answers.iter();
+        all.filter(move |it| &it.name == owner && it.class == CLASS::IN).map(|it| &it.rdata)
+    };
+    let aliases = std::iter::successors(Some(name), |&owner| {
+        records(owner).find_map(|it| if let RData::CNAME(to) = it { Some(&to.0) } else { None })
+    });
+    let owner = aliases.take(1 + ALIASES_MAX).last().unwrap_or(name);
+    let ranked = records(owner).filter_map(|record| match record {
+        // An SRV record with the root domain as its target means that the service does not exist.
+        RData::SRV(srv) if !srv.target.get_labels().is_empty() => Some(Ranked {
+            priority: srv.priority,
+            chance: fastrand::f64().powf(1.0 / f64::from(srv.weight).max(0.001)),
+            server: Server { is_encrypted, host: srv.target.to_string(), port: srv.port },
+        }),
+        _ => None,
+    });
+    ranked.collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use domain::base::MessageBuilder;
+    use simple_dns::ResourceRecord;
+    use simple_dns::rdata::{CNAME, SRV};
 
     use super::*;
 
     #[test]
     fn search_list_is_used_unless_the_name_ends_with_a_dot() {
         let options = |ndots| {
-            let mut options = ResolvOptions { ndots, ..ResolvOptions::default() };
-            options.search.push("a.test".parse().unwrap());
-            options.search.push("b.test".parse().unwrap());
-            options
+            let search = ["a.test", "b.test"].map(Name::new_unchecked).to_vec();
+            Conf { ndots, search, ..Conf::default() }
         };
         let name = "_etcd-server._tcp.blue";
         assert_eq!(
@@ -213,17 +188,20 @@ mod tests {
 
     #[test]
     fn servers_are_read_with_their_priorities() {
-        let name = |text: &str| text.parse::<Name<Vec<u8>>>().unwrap();
-        let own = name("_etcd-server._tcp.test");
-        let mut question = MessageBuilder::new_vec().question();
-        question.push((&own, Rtype::SRV)).unwrap();
-        let mut answer = question.answer();
-        for (owner, priority, host) in
-            [(&own, 2, "b.test"), (&own, 1, "a.test"), (&own, 0, "."), (&name("x"), 0, "c.test")]
-        {
-            answer.push((owner, 60, Srv::new(priority, 5, 2380, name(host)))).unwrap();
+        let name = Name::new_unchecked;
+        let record = |owner, data| ResourceRecord::new(name(owner), CLASS::IN, 60, data);
+        let mut response = Packet::new_reply(1);
+        for (owner, target) in [("Asked.test", "own"), ("circle", "circle")] {
+            response.answers.push(record(owner, RData::CNAME(CNAME(name(target)))));
         }
-        let read = read(&answer.into_message(), true).unwrap();
+        for (owner, priority, host) in
+            [("own", 2, "b.test"), ("own", 1, "a.test"), ("own", 0, "."), ("x", 0, "c.test")]
+        {
+            let srv = SRV { priority, weight: 5, port: 2380, target: name(host) };
+            response.answers.push(record(owner, RData::SRV(srv)));
+        }
+        assert!(read(&response, &name("circle"), true).is_empty());
+        let read = read(&response, &name("asked.test"), true);
         let found: Vec<_> = read.iter().map(|it| (it.priority, it.server.to_string())).collect();
         assert_eq!(
             found,

@@ -1,0 +1,211 @@
+//! Sends a DNS query to the name servers: by UDP, and again by TCP if the response is truncated.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use simple_dns::rdata::OPT;
+use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::conf::Conf;
+
+/// How long a name server has for its response before the next one is queried, too.
+const HEAD_START: Duration = Duration::from_millis(300);
+
+/// The largest UDP response that queries allow (EDNS). It passes any IPv6 path without fragmentation.
+const UDP_BYTES_MAX: u16 = 1232;
+
+/// Why a name server gave no usable response.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    #[error("no name server of /etc/resolv.conf has answered in time")]
+    TimedOut,
+    #[error("cannot query the name servers of /etc/resolv.conf: {0}")]
+    Io(#[from] io::Error),
+    #[error("the name server's answer is malformed: {0}")]
+    Malformed(#[from] simple_dns::SimpleDnsError),
+    #[error("the name server answered {}", mnemonic(*.0))]
+    Refused(RCODE),
+}
+
+/// Queries the SRV records of `name`. Returns the first DNS response that has them or says that there are none.
+pub(super) async fn query(conf: &Conf, name: &Name<'static>) -> Result<Vec<u8>, Failure> {
+    let mut failure = Failure::TimedOut;
+    for _ in 0..conf.attempts {
+        let mut queries = JoinSet::new();
+        for (position, &server) in (0..).zip(&conf.servers) {
+            let (query, limit) = (query_one(server, name.clone(), conf.is_tcp_only), conf.timeout);
+            queries.spawn(async move {
+                sleep(HEAD_START * position).await;
+                timeout(limit, query).await
+            });
+        }
+        while let Some(ended) = queries.join_next().await {
+            match ended.map_err(io::Error::from)? {
+                Ok(Ok(response)) => return Ok(response),
+                Ok(Err(reason)) => failure = reason,
+                Err(_timed_out) => {}
+            }
+        }
+    }
+    Err(failure)
+}
+
+async fn query_one(
+    server: SocketAddr,
+    name: Name<'_>,
+    is_tcp_only: bool,
+) -> Result<Vec<u8>, Failure> {
+    let mut query = Packet::new_query(urd_base::random::unpredictable()? as u16);
+    query.set_flags(PacketFlag::RECURSION_DESIRED);
+    query.questions.push(Question::new(name, TYPE::SRV.into(), CLASS::IN.into(), false));
+    *query.opt_mut() =
+        Some(OPT { opt_codes: Vec::new(), udp_packet_size: UDP_BYTES_MAX, version: 0 });
+    let datagram = if is_tcp_only { None } else { by_udp(server, &query).await? };
+    let response = match datagram {
+        Some(response) => response,
+        None => by_tcp(server, &query).await?,
+    };
+    match header_buffer::rcode(&response)? {
+        RCODE::NoError | RCODE::NameError => Ok(response),
+        code => Err(Failure::Refused(code)),
+    }
+}
+
+/// Sends a DNS query by UDP, and waits for the datagram that responds to it. `None` if that response is truncated.
+async fn by_udp(server: SocketAddr, query: &Packet<'_>) -> Result<Option<Vec<u8>>, Failure> {
+    let any: IpAddr =
+        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).await?;
+    socket.connect(server).await?;
+    socket.send(&query.build_bytes_vec()?).await?;
+    loop {
+        let mut response = vec![0; u16::MAX.into()];
+        let bytes = socket.recv(&mut response).await?;
+        response.truncate(bytes);
+        if header_buffer::id(&response).ok() != Some(query.id()) {
+            continue;
+        }
+        // A truncated DNS response may end inside a record, so only its header is read.
+        if header_buffer::has_flags(&response, PacketFlag::TRUNCATION)? {
+            return Ok(None);
+        }
+        if responds_to(&Packet::parse(&response)?, query) {
+            return Ok(Some(response));
+        }
+    }
+}
+
+async fn by_tcp(server: SocketAddr, query: &Packet<'_>) -> Result<Vec<u8>, Failure> {
+    let mut stream = TcpStream::connect(server).await?;
+    let bytes = query.build_bytes_vec()?;
+    stream.write_all(&[&(bytes.len() as u16).to_be_bytes()[..], &bytes].concat()).await?;
+    let mut response = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut response).await?;
+    if !responds_to(&Packet::parse(&response)?, query) {
+        return Err(io::Error::other("the response is for another query").into());
+    }
+    Ok(response)
+}
+
+/// Whether `response` repeats the id and the question of `query`. Name servers may omit the question when they refuse a query.
+fn responds_to(response: &Packet<'_>, query: &Packet<'_>) -> bool {
+    let is_same = match (&response.questions[..], &query.questions[..]) {
+        ([repeated], [asked]) => repeated.qname == asked.qname && repeated.qtype == asked.qtype,
+        _ => !matches!(response.rcode(), RCODE::NoError | RCODE::NameError),
+    };
+    is_same && response.id() == query.id() && response.has_flags(PacketFlag::RESPONSE)
+}
+
+/// The name of a DNS response code, as `dig` prints it.
+fn mnemonic(code: RCODE) -> String {
+    match code {
+        RCODE::FormatError => "FORMERR".to_owned(),
+        RCODE::ServerFailure => "SERVFAIL".to_owned(),
+        RCODE::NotImplemented => "NOTIMP".to_owned(),
+        other => format!("{other:?}").to_uppercase(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Starts a name server that sends the datagrams that `respond` makes of a correct response. By TCP it responds correctly.
+    async fn server(respond: fn(Vec<u8>) -> Vec<Vec<u8>>) -> SocketAddr {
+        let (udp, tcp) = loop {
+            let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            if let Ok(udp) = UdpSocket::bind(tcp.local_addr().unwrap()).await {
+                break (udp, tcp);
+            }
+        };
+        let address = udp.local_addr().unwrap();
+        tokio::spawn(async move {
+            let mut query = [0; 512];
+            while let Ok((bytes, client)) = udp.recv_from(&mut query).await {
+                for datagram in respond(flipped(&query[..bytes], 2, 0x80)) {
+                    udp.send_to(&datagram, client).await.unwrap();
+                }
+            }
+        });
+        tokio::spawn(async move {
+            let (mut stream, _) = tcp.accept().await.unwrap();
+            let mut query = vec![0; stream.read_u16().await.unwrap().into()];
+            stream.read_exact(&mut query).await.unwrap();
+            stream.write_u16(query.len() as u16).await.unwrap();
+            stream.write_all(&flipped(&query, 2, 0x80)).await.unwrap();
+        });
+        address
+    }
+
+    fn flipped(message: &[u8], at: usize, bits: u8) -> Vec<u8> {
+        let mut message = message.to_vec();
+        message[at] ^= bits;
+        message
+    }
+
+    fn conf(servers: &[SocketAddr]) -> Conf {
+        Conf { servers: servers.to_vec(), timeout: Duration::from_secs(3600), ..Conf::default() }
+    }
+
+    async fn outcome(conf: Conf) -> String {
+        match query(&conf, &Name::new("a.test").unwrap()).await {
+            Ok(response) => Packet::parse(&response).unwrap().questions[0].qname.to_string(),
+            Err(failure) => failure.to_string(),
+        }
+    }
+
+    #[tokio::test]
+    async fn silent_and_failing_servers_are_skipped() {
+        let silent = server(|_| Vec::new()).await;
+        let failing = server(|response| vec![flipped(&response, 3, 2)]).await;
+        let working = server(|response| vec![response]).await;
+        assert_eq!(outcome(conf(&[silent, failing, working])).await, "a.test");
+        assert_eq!(outcome(conf(&[failing])).await, "the name server answered SERVFAIL");
+        let brief = Conf { timeout: Duration::from_millis(10), ..conf(&[silent]) };
+        assert_eq!(outcome(brief).await, Failure::TimedOut.to_string());
+    }
+
+    #[tokio::test]
+    async fn datagrams_with_another_id_or_question_are_ignored() {
+        let noisy = server(|response| {
+            let refusal = flipped(&response, 3, 5);
+            vec![Vec::new(), flipped(&refusal, 0, 1), flipped(&response, 13, 2), response]
+        });
+        assert_eq!(outcome(conf(&[noisy.await])).await, "a.test");
+    }
+
+    #[tokio::test]
+    async fn tcp_is_used_after_a_truncated_response_or_on_request() {
+        let truncating = server(|response| vec![flipped(&response[..14], 2, 2)]).await;
+        assert_eq!(outcome(conf(&[truncating])).await, "a.test");
+        let silent = server(|_| Vec::new()).await;
+        assert_eq!(outcome(Conf { is_tcp_only: true, ..conf(&[silent]) }).await, "a.test");
+    }
+}
