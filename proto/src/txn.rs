@@ -72,7 +72,7 @@ impl Nesting for TxnResponse {
     }
 }
 
-/// Iterates over the length-delimited fields of a protobuf message, with their numbers. Ends with `None` if it is malformed.
+/// Yields number and content of each length-delimited protobuf field. If `message` is malformed, the last item is `None`.
 pub fn delimited_fields(mut message: &[u8]) -> impl Iterator<Item = Option<(u32, &[u8])>> {
     std::iter::from_fn(move || {
         while !message.is_empty() {
@@ -89,7 +89,7 @@ pub fn delimited_fields(mut message: &[u8]) -> impl Iterator<Item = Option<(u32,
     })
 }
 
-/// Consumes the first protobuf field of `message`. Returns its number, and its content if it is length-delimited.
+/// Consumes the first protobuf field. Returns its number, and its content if it is length-delimited. `None` if malformed.
 fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, Option<&'a [u8]>)> {
     let (field, wire_type) = decode_key(message).ok()?;
     if wire_type != WireType::LengthDelimited {
@@ -159,7 +159,7 @@ pub fn decode<M: Nesting>(message: &Bytes) -> Result<M, DecodeError> {
     })
 }
 
-/// Decodes `message` into `txn` as prost does, but resets prost's recursion limit for each operation.
+/// Decodes `message` into `txn` as prost does, but resets prost's recursion limit for each operation. `None` if malformed.
 fn merge<M: Nesting>(txn: &mut M, mut message: Bytes) -> Option<()> {
     while !message.is_empty() {
         let (field, wire_type) = decode_key(&mut message).ok()?;

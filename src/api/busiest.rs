@@ -124,7 +124,7 @@ impl Sampler {
         }
     }
 
-    /// The busiest prefixes and clients of all shards, as of now.
+    /// The busiest key prefixes, and the busiest clients, summed over each shard's last finished sampling period.
     #[must_use]
     pub fn rates(&self) -> (Rates, Rates) {
         let now = Instant::now();
@@ -175,7 +175,7 @@ impl Open {
     }
 }
 
-/// The first key that a request is about. `None` for requests without keys.
+/// The first key that a request names. `None` if it has none, is malformed, or is a transaction that is costly to decode.
 fn key(method: Method, message: &Bytes) -> Option<Bytes> {
     let message = message.clone();
     match method {
@@ -202,7 +202,7 @@ fn key_of_txn(request: TxnRequest) -> Option<Bytes> {
     }
 }
 
-/// The folder of a key: everything up to the last slash.
+/// The folder of a key: everything up to and including the last slash, truncated to `PREFIX_BYTES_MAX`.
 fn prefix(key: &[u8]) -> &[u8] {
     let end = key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
     key.get(..end.min(PREFIX_BYTES_MAX)).unwrap_or_default()

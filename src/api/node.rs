@@ -111,13 +111,13 @@ pub trait Leader: Log {
     fn move_leader(&self, to: MemberId) -> oneshot::Receiver<Result<(), Error>>;
     /// Waits until no leader has been known for three election timeouts.
     fn leader_lost(&self) -> impl Future<Output = ()> + 'static;
-    /// The leader, and when this member learned of it, in nanoseconds of Unix time.
+    /// The leader, and when this member learned of it, in nanoseconds of Unix time. `None` if no leader is known.
     fn leader_since(&self) -> Option<(MemberId, i64)>;
 }
 
 /// Lets a shard's watchers subscribe to changes of the store, and delay the compaction of events that they need.
 pub trait Watching: State {
-    /// Whether [`deliver_events`](super::v3::watch::deliver_events) is to be called after each change of the published state.
+    /// Sets whether v3's [`deliver_events`](super::v3::watch::deliver_events) is called after each change of the published state.
     fn set_watching(&self, watching: bool);
     /// Sets whether v2's [`deliver_events`](super::v2::deliver_events) is called after each change of the published state.
     fn set_v2_watching(&self, watching: bool);
@@ -139,7 +139,7 @@ pub trait Upkeep: Tasks {
     fn defragment(&self) -> u64;
     /// Whether the defragmentation for which `defragment` returned `number` has succeeded. `None` until it has ended.
     fn defragmented(&self, number: u64) -> Option<bool>;
-    /// The hash that a revision had when it was compacted. Only the last compactions are known.
+    /// The `HashKV` result recorded for the compaction at `revision`. `None` unless that is one of the last compactions.
     fn compaction_hash(&self, revision: i64) -> Option<HashKv>;
     fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>>;
     /// Counts a range request in the metrics.

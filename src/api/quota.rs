@@ -62,7 +62,7 @@ pub fn cost_max(request_bytes: usize, txn_ops: usize) -> u64 {
     (request_bytes as u64).saturating_add(KEY_COST.saturating_mul(txn_ops.max(1) as u64))
 }
 
-/// Whether a request exceeds the quota while `bytes_in_use` are in use.
+/// Whether a request of `cost` bytes would reach the quota. False if `cost` is 0, or if `quota_bytes` is not positive.
 pub fn exceeds(quota_bytes: i64, bytes_in_use: u64, cost: u64) -> bool {
     let Ok(quota @ 1..) = u64::try_from(quota_bytes) else { return false };
     cost > 0 && bytes_in_use + cost >= quota

@@ -46,7 +46,7 @@ impl Scrubs {
         })
     }
 
-    /// Returns the number of a scrub that begins now, if one is due or requested.
+    /// Records that a scrub begins, and returns its sequence number. `None` if no scrub is due or requested.
     pub fn begin(&self, is_due: bool) -> Option<u64> {
         self.update(|state| {
             let begins = is_due || state.requested > state.begun;

@@ -59,7 +59,7 @@ impl Check {
                 Err("the disk is full: writes are refused, reads go on".to_owned())
             }
             Self::NonLearner if node.is_learner() => Err("not supported for learner".to_owned()),
-            // Earlier match arms fail a full disk and a learner. `Responsive` always passes: running it proves liveness.
+            // `DiskSpace` and `NonLearner` pass unless an arm above has failed them. `Responsive` passes by being run at all.
             Self::DiskSpace | Self::NonLearner | Self::Responsive => Ok(()),
             Self::SerializableRead => unless(migration::why_incomplete(&**node)),
             Self::LinearizableRead if node.is_starting() => {

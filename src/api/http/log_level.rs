@@ -50,7 +50,7 @@ async fn is_root<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> bool {
     is_root() || (linearizable(node).await.is_ok() && is_root())
 }
 
-/// The field `level` of a JSON body, translated to Urd's names of log levels.
+/// The field `level` of a JSON body, translated to Urd's names of log levels. `None` if the body has no such string.
 fn level(body: &[u8]) -> Option<String> {
     crate::rpc::body::check_json_values(body).ok()?;
     let body: Value = serde_json::from_slice(body).ok()?;

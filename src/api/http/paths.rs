@@ -15,7 +15,7 @@ pub fn clean(path: &str) -> String {
     clean
 }
 
-/// Redirects a request whose path has empty, `.` or `..` segments, such as `//health`, to the path without them.
+/// Redirects a path with empty, `.` or `..` segments, such as `//health`, to its clean form. `None` if it is already clean.
 pub fn redirect(request: &Request<Bytes>) -> Option<Response<Bytes>> {
     let path = request.uri().path();
     let clean = clean(path);

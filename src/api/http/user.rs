@@ -1,4 +1,4 @@
-//! Finds the user of v3 that a plain HTTP request proves.
+//! Authenticates a plain HTTP request against the users of the v3 API.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -95,7 +95,7 @@ pub(super) fn known_rank<N: Tasks>(node: &N, request: &Request<Bytes>) -> Rank {
     }
 }
 
-/// The name and password of HTTP's Basic authentication.
+/// The name and password in the value of an `Authorization: Basic` header. `None` for another scheme or a malformed value.
 pub(in crate::api) fn basic(value: &[u8]) -> Option<(String, Vec<u8>)> {
     const SCHEME: &[u8] = b"Basic ";
     let (scheme, encoded) = value.split_at_checked(SCHEME.len())?;

@@ -75,7 +75,7 @@ pub(super) fn unescape(text: &[u8], plus: u8) -> Result<Vec<u8>, String> {
     Ok(plain)
 }
 
-/// Decodes the two hexadecimal digits that follow the `%` of a URL escape.
+/// Decodes the two hexadecimal digits that follow the `%` of a URL escape. `None` if there are not two.
 fn escaped(digits: &[u8]) -> Option<u8> {
     let digit = |nth| digits.get(nth).and_then(|byte| char::from(*byte).to_digit(16));
     u8::try_from(digit(0)? * 16 + digit(1)?).ok()

@@ -1,7 +1,7 @@
 //! Guards the v2 API with v3's users, while v3's authentication is enabled and v2's own is not.
 //!
-//! Both APIs share the log and the quota, so a guest of v2 could stop the writes of v3's users. Every request therefore needs
-//! a user of v3 with the role `root`. Only an explicit `--enable-v2=true` leaves the API open, as in etcd 3.4.
+//! Both APIs share the log and the quota, so a guest (a v2 client without credentials) could stop the writes of v3's users. So
+//! every request needs a v3 user with the role `root`. Only an explicit `--enable-v2=true` leaves the API open, as in etcd 3.4.
 //!
 //! A lagging member must not accept a guest because it has not applied `auth enable` yet. So the entry of a guest's write has a
 //! mark, by which the store rejects it. Before any other write the member makes a linearizable read, and checks the user again.
@@ -77,7 +77,7 @@ pub fn is_open_to_guests(limits: &Limits, view: &View) -> bool {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Part {
     Keys,
-    /// Users and roles. Reads of them are linearizable.
+    /// `/v2/auth`, which has v2's users and roles. Even its reads are linearizable.
     Auth,
     Other,
 }

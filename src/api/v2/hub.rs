@@ -1,4 +1,4 @@
-//! The requests of one shard that wait for events.
+//! The v2 watches of one shard.
 //!
 //! After each change of the published state, the hub reads the new events once ([`Hub::deliver`]), finds the watches of
 //! each event by its path, and gives all of them the same bytes.
@@ -110,7 +110,7 @@ impl Hub {
         }
     }
 
-    /// The next event of a watch, with its index.
+    /// Takes the next queued event of the watch with the id `key`: its v2 index and its JSON.
     pub(super) fn poll(
         &mut self,
         key: usize,
@@ -172,8 +172,7 @@ impl Hub {
         }
     }
 
-    /// The watches of an event: those of its path and of the directories above it, and if a directory was removed,
-    /// those below.
+    /// Ids of the watches that get an event: those on its path, on directories above it, and below it if it removes a directory.
     fn watches_of(&self, seen: &FoundEvent<'_>) -> Vec<usize> {
         let path = seen.key();
         let above = path.match_indices('/').skip(1).filter_map(|(end, _)| path.get(..end));

@@ -32,7 +32,7 @@ const V2_JSON_ASIDE_BYTES: usize = 256 * 1024;
 const V2_NODES_PER_SLICE: usize = 256;
 const NANOSECONDS: i64 = 1_000_000_000;
 
-/// Answers a request to `/v2/keys`. Permissions are checked against the key as the URL has it, with any trailing slash.
+/// Answers a request to `/v2/keys`. Permissions are checked against `named`: the key as in the URL, with any trailing slash.
 pub(super) async fn serve<N: Log + Watching>(
     node: &Rc<N>,
     connection: u64,
@@ -163,7 +163,7 @@ async fn write<N: Log>(
         return Err(internal(&Unavailable::NoSpace.into()));
     }
     let outcome = node.propose_v2(change).await;
-    // Without a response, the change may have been applied, which is what `TimedOut` means.
+    // If the proposal was dropped without an outcome, it may still have been applied. `TimedOut` leaves that open.
     let outcome = outcome.unwrap_or(Err(Unavailable::TimedOut.into()));
     let done = outcome.map_err(|error| match Status::from(error) {
         status if status == Rejected::UserNameEmpty.into() => denial(Denied::NotRoot),
@@ -206,7 +206,7 @@ fn change<N: Tasks>(
     }
 }
 
-/// The time `ttl` seconds after `now`, in nanoseconds. `None`, which means never, if it is out of range.
+/// The expiry time `ttl` seconds after `now`, in nanoseconds of Unix time. `None` on overflow: the key then never expires.
 fn expiration(now: i64, ttl: u64) -> Option<i64> {
     now.checked_add(i64::try_from(ttl).ok()?.checked_mul(NANOSECONDS)?)
 }

@@ -1,4 +1,4 @@
-//! A shard's cache of checks for the users of v2's requests.
+//! A shard's cache of password checks for v2's users.
 
 use crate::auth::Passwords;
 

@@ -131,7 +131,7 @@ fn check_permission<N: State>(node: &N, admission: &Admission) -> Result<(), Ref
     published.view.auth().check_root(None).map_err(|rejected| failure(&rejected.into(), ""))
 }
 
-/// The member that a path names, and its id as written there.
+/// Parses the member id in `rest`, the path after `/v2/members`. Also returns the id's text, for error messages.
 fn named(rest: &str) -> Result<(MemberId, &str), Refusal> {
     let text = rest.strip_prefix('/').unwrap_or(rest);
     let is_hexadecimal = text.bytes().all(|byte| byte.is_ascii_hexdigit());

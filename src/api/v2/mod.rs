@@ -7,7 +7,7 @@
 //! - `json` writes the same bytes as etcd.
 //!
 //! Reads are served from this member's newest state; with `quorum=true` they are linearizable. Writes go through the
-//! log. Responses that come in pieces need HTTP/1.1.
+//! log. Chunked responses need HTTP/1.1.
 
 mod auth;
 mod form;

@@ -99,7 +99,7 @@ fn number(form: &Form, name: &str) -> Result<u64, Error> {
     unsigned(text).ok_or_else(error)
 }
 
-/// Reads decimal digits only, as Go does. Rust would accept a plus sign.
+/// Parses a decimal `u64`. `None` on overflow or for anything but digits: unlike Rust, Go rejects a plus sign.
 fn unsigned(text: &[u8]) -> Option<u64> {
     if !text.iter().all(u8::is_ascii_digit) {
         return None;

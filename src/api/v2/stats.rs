@@ -1,7 +1,7 @@
 //! `/v2/stats`: statistics of this member, its store and the leader's followers.
 //!
-//! The fields are etcd's. Appends are those of raft. The latency of a follower is that of pings: a success is a round
-//! trip, a failure is a connection that broke or could not be established. In etcd most of these numbers are zero,
+//! The fields are etcd's. "Appends" are raft's append messages. A follower's latency is measured by pings: a success is a
+//! round trip, a failure is a connection that broke or could not be established. In etcd most of these numbers are zero,
 //! since it counts only some appends.
 
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,7 +1,7 @@
 //! Finds the user of a call, and checks that the method allows it.
 //!
 //! While authentication is enabled, [`admit`] finds the user of each call: by its token, or else by the common name of
-//! the client's certificate, as in etcd. From then on, the reply knows it. Permissions for keys are checked
+//! the client's certificate, as in etcd. The call's reply handle then carries the user. Permissions for keys are checked
 //! later: by the service or by the store.
 //!
 //! The requests of a stream have its credentials. The user is looked up for each request ([`identify`]), since a token
@@ -257,7 +257,7 @@ pub(super) fn log_refusal<N: Tasks>(
     tracing::warn!(user, service, method, address, reason, left_out, "refused a request");
 }
 
-/// Logs a rejected request of a stream, and returns its status.
+/// Logs a stream's request if it was rejected for its credentials or permissions. Returns `rejected` as a gRPC status.
 pub(super) fn refused<N: Tasks>(
     node: &N,
     method: Method,

@@ -1,7 +1,6 @@
-//! Calls that a service makes for its caller. etcd's lock and election services use a client inside the server for
-//! them.
+//! The calls that the lock and election services make to other services. etcd uses a client inside the server for them.
 //!
-//! They have the caller's credentials and the same checks as calls of clients, also during a migration.
+//! These calls have the credentials of the lock's client, and the same checks as a client's calls, also during a migration.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

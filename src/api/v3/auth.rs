@@ -1,7 +1,7 @@
 //! `etcdserverpb.Auth`: users, roles, permissions and logins.
 //!
 //! Changes go through the log, and the store checks them (`store::auth`). Passwords are hashed here, so that the log
-//! has none. Reads are linearizable.
+//! has none in plain text. Reads are linearizable.
 //!
 //! A login compares the password with the user's hash. Then an entry assigns a token, or the member signs one. The
 //! entry names the auth revision of the hash: if users have changed since, the login starts again.

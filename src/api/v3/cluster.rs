@@ -83,7 +83,7 @@ fn reconfigure<N: Log>(node: &Rc<N>, checked: Result<Command, Status>, reply: Bo
     }
 }
 
-/// Proposes `MemberUpdate` as an ordinary entry, since raft's configuration stays. As in etcd, the URLs are not sorted.
+/// Proposes `MemberUpdate` as an ordinary entry, since it changes no voter or learner. As in etcd, the URLs are not sorted.
 pub fn member_update<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let checked = decode::<MemberUpdateRequest>(message).and_then(|request| {
         check_size(node, message)?;

@@ -27,7 +27,7 @@ const REQUEST_ITEM_BYTES: usize = 512;
 /// A transaction with at most this many operations and compares reserves nothing from the memory budget.
 const UNCOUNTED_ITEMS_MAX: usize = 16;
 
-// Transactions with few operations skip the depth check in `count_txn`, so they must be too small to nest beyond `DEPTH_MAX`.
+// Light transactions are admitted without `count_txn` and its depth check, so they must be too small to exceed `DEPTH_MAX`.
 const _: () = assert!(LIGHT_REQUEST_ITEMS_MAX <= txn::DEPTH_MAX);
 
 /// Checks a request before it is decoded, and reserves memory for a transaction. Fails the call and returns `None` for too many
@@ -106,7 +106,7 @@ pub fn decode_proxied_txn(message: &Bytes) -> Result<TxnRequest, Status> {
     decode_txn(message)
 }
 
-/// Whether a valid transaction would become an entry that some member cannot decode.
+/// Whether a valid transaction with writes nests more deeply than members at the current cluster version can decode.
 pub(super) fn is_too_deep_for_cluster<N: State>(node: &N, message: &Bytes) -> bool {
     // A short message cannot be nested too deeply: each level of transactions takes four bytes or more.
     message.len() >= 4 * txn::DEEP

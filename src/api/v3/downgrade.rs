@@ -71,7 +71,7 @@ async fn judge<N: Log>(node: &Rc<N>, message: &Bytes) -> Result<Next, Status> {
     Ok(Next::Propose(Downgrade { target, version }))
 }
 
-/// The major and the minor number of a version such as `3.6`, `3.6.1` or `3.6.0-rc.1+build`.
+/// The major and the minor number of a version such as `3.6`, `3.6.1` or `3.6.0-rc.1+build`. `None` if it is malformed.
 fn parse(text: &str) -> Option<(i64, i64)> {
     let (version, metadata) = text.split_once('+').unwrap_or((text, ""));
     let (version, pre_release) = version.split_once('-').unwrap_or((version, ""));

@@ -177,7 +177,7 @@ pub(super) fn observe<N: Node>(
 /// The state of an `Observe` stream, which yields the successive leaders of an election.
 struct Leaders {
     prefix: Bytes,
-    /// The watch on the leader's key (`true`), or on all keys of the election while there is no leader (`false`).
+    /// The watch on the leader's key (`true`), or on all candidates while none leads (`false`). `None`: read the leader first.
     watching: Option<(Watching, bool)>,
     found: VecDeque<LeaderResponse>,
 }

@@ -32,7 +32,7 @@ pub fn check<N: State>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
     Ok(Encoded::new(&response(node.state().migration.is_incomplete())))
 }
 
-/// Answers `Health.List` with one status: that of the whole server, under the empty service name.
+/// Answers `Health.List` with only the status of the whole server, under the empty service name.
 pub fn list<N: State>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
     let HealthListRequest {} = decode(message)?;
     let statuses = [(String::new(), response(node.state().migration.is_incomplete()))].into();

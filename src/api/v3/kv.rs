@@ -1,8 +1,7 @@
 //! `etcdserverpb.KV`: writes go through the log, and ranges are read from the published state.
 //!
 //! A write is decoded to validate it. The log gets its original bytes, unless it has long values, which are compressed
-//! (`store/compressed`). A small range is encoded at once. A longer
-//! one is measured first, and then sent in parts (`large`).
+//! (`store/compressed`). A small range is encoded at once. A longer one is measured first, and then sent in parts (`large`).
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -51,7 +50,7 @@ pub(super) fn check<N: State>(node: &N, method: Method, message: &Bytes) -> Resu
     }
 }
 
-/// Whether the caller may read a range of `view`.
+/// Checks that the users and roles of `view` allow the caller to read the requested range.
 fn permit_range(view: &View, reply: &dyn Reply, request: &RangeRequest) -> Result<(), Rejected> {
     let auth = view.auth();
     if !auth.is_enabled() {
@@ -111,7 +110,7 @@ pub fn txn<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>
     }
 }
 
-/// Re-encodes the write request `message` with compressed values. `None` if it is to be proposed unchanged.
+/// Re-encodes a write request with compressed values. `None` if the original `message` is to be proposed instead.
 fn compressed<N: State, M: Message>(
     node: &N,
     message: &Bytes,

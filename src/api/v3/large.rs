@@ -2,7 +2,7 @@
 //!
 //! Each part is encoded when the connection has space for it. A slow client costs only a position and the view that is
 //! read, so the number of large responses is not limited. The keys of a sort and the operations of a long transaction have to
-//! stay in memory, and count in its budget.
+//! stay in memory, and count against the memory budget.
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -109,7 +109,7 @@ async fn discard<N: Tasks>(node: &N, unsent: impl Send + 'static, held_bytes: us
     }
 }
 
-/// Computes the response's size in steps. The shard does other work between them.
+/// Computes the response's size in steps, between which the shard does other work. Returns `read`, which then knows the size.
 async fn measure<N: Tasks>(
     node: &N,
     (mut read, held): (LargeRead, &mut Held),

@@ -26,7 +26,7 @@ use crate::rpc::encoded::Encoded;
 use crate::rpc::reply::{Reply, callback_for};
 use crate::rpc::status::{CANCELLED, Code, Status};
 
-/// The TTL of a lease that does not exist.
+/// The TTL that `LeaseTimeToLive` reports for a lease that does not exist.
 const NO_TTL: i64 = -1;
 /// Leases that `LeaseLeases` lists before the shard does other work.
 const LEASES_PER_SLICE: usize = 16 * 1024;
@@ -182,8 +182,7 @@ pub(super) async fn permit_list<N: Tasks>(
             permitted.map(|()| next)
         };
         place = node.aside(slice).await?;
-        // Let other work run. A timeout of this wait is ignored: if the shard stays overloaded, the call times out later, while
-        // it lists the leases.
+        // Let other work run. A timeout of this wait is ignored, and the permission check goes on.
         next_turn(node, &reply.share()).await.ok();
     }
     Ok(())

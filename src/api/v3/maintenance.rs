@@ -138,7 +138,7 @@ async fn defragment<N: Upkeep>(
     Err(CANCELLED)
 }
 
-/// `Scrub`: responds after a whole check of the member's files. Calls that arrive before a check begins share that check.
+/// `Scrub`: responds after a whole check of the member's files, or once damage is known. Waiting calls share the next check.
 async fn scrub<N: Tasks>(node: &N, message: &Bytes, reply: &dyn Reply) -> Result<Encoded, Status> {
     let ScrubRequest {} = decode(message)?;
     let number = node.state().scrubs.request();

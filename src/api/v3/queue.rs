@@ -178,7 +178,7 @@ impl QueueKey {
     }
 }
 
-/// Watches `key` until it is deleted at revision `from` or later, or until the watch ends.
+/// Watches `key` until it is deleted at revision `from` or later, or until a compaction ends the watch.
 async fn wait_for_deletion<N: Node>(agent: &Agent<N>, key: Bytes, from: i64) -> Result<(), Status> {
     let mut watching = agent.watch(WatchCreateRequest {
         key,
@@ -199,7 +199,7 @@ pub(super) fn prefix_of(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
-/// A request for the oldest key under `prefix`: that of the lock's holder or the election's leader.
+/// A request for the oldest key under `prefix`, which belongs to the lock's holder or the election's leader.
 pub(super) fn first_in(prefix: &Bytes) -> RangeRequest {
     RangeRequest {
         key: prefix.clone(),

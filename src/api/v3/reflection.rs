@@ -1,6 +1,6 @@
 //! gRPC's reflection: the services and their messages, for tools such as `grpcurl`.
 //!
-//! The responses are the same for every member, proxy and user, and have nothing of a cluster. So guests get them, too.
+//! The responses are the same for every member, proxy and user, and reveal nothing about a cluster. So they need no login.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;

@@ -32,7 +32,7 @@ pub(crate) fn malformed(why: impl std::fmt::Display) -> Status {
     Status::new(Code::Internal, format!("grpc: error unmarshalling request: {why}"))
 }
 
-/// A request with more operations, compares or URLs is *heavy*: decoded, it takes much more memory than its bytes.
+/// A request with more operations, compares or URLs than this is *heavy*: decoded, it takes many times its encoded size.
 pub(super) const LIGHT_REQUEST_ITEMS_MAX: usize = 512;
 
 /// A request up to this size has at most `LIGHT_REQUEST_ITEMS_MAX` operations, compares or URLs: each takes two bytes or more.

@@ -107,7 +107,7 @@ async fn send<N: Tasks>(
     Ok(Status::OK)
 }
 
-/// Waits until the client can take more of the snapshot. Returns a final status if the client stalls or the server stops.
+/// Waits until the client can take more of the snapshot (`None`). Returns a final status if it stalls or the server stops.
 async fn wait_for_capacity<N: Tasks>(
     node: &N,
     stream: &mut dyn ReplyStream,

@@ -17,7 +17,7 @@ const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of times that a request that needs a newer cluster version checks for it before failing.
 const VERSION_CHECKS: u32 = 100;
 
-/// Waits for a reason to end a stream, and returns its status: a lost leader if `needs_leader`, or an aborted migration.
+/// Waits for a reason to end a stream: a lost leader if `needs_leader`, or an aborted migration. Always yields `Some` status.
 pub(super) fn end_without_leader<N: Leader>(
     node: &Rc<N>,
     needs_leader: bool,

@@ -5,7 +5,7 @@ const escape = (bytes) =>
 
 const unescape = (text) => text.replace(/%([0-9a-f]{2})/gi, (_, hex) => String.fromCharCode(parseInt(hex, 16)));
 
-/** The address of a page, of a key there, and of a search below that key. */
+/** The URL fragment that opens `page` at `key`, and searches below that key for the text `wanted`. */
 export function to(page, key = "", wanted = "") {
   return `#/${page}/${escape(key)}${wanted && `?search=${escape(wanted)}`}`;
 }

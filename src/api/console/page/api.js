@@ -8,7 +8,7 @@ let token = null;
 
 export const setToken = (value) => (token = value);
 
-/** An error of the member, or of the way to it. `code` is the gRPC code; 0 if the member did not respond. */
+/** A failed request. `code` is the gRPC code, 0 if the member did not respond, and -1 for an HTTP error without JSON. */
 export class Failure extends Error {
   constructor(message, code) {
     super(message);
@@ -25,7 +25,7 @@ export class Failure extends Error {
   }
 }
 
-/** Without a leader, requests fail at once instead of waiting for one. */
+/** The headers of each request. `Hasleader` makes it fail at once if there is no leader, instead of waiting for one. */
 const headers = () => ({ "Grpc-Metadata-Hasleader": "true", ...(token && { Authorization: token }) });
 
 const unreachable = () => new Failure("The member does not respond.", 0);
@@ -39,7 +39,7 @@ async function send(path, options) {
   }
 }
 
-/** The JSON in a response. The connection may end before it has arrived. */
+/** Parses the JSON body of a response. Throws a `Failure` for an error status or an incomplete body. */
 async function read(response) {
   if (!response.ok) throw await failure(response);
   return response.json().catch(() => {
@@ -65,12 +65,12 @@ export async function call(method, request) {
   return read(response);
 }
 
-/** What the gateway does not have: members with their reports, metrics, and the samples of the load after a time. */
+/** Fetches the members with their reports, the metrics, and the load samples newer than `after` (Unix time in ms). */
 export async function status(after) {
   return read(await send(`console/status?samples=${after}`, { signal: AbortSignal.timeout(STATUS_TIMEOUT) }));
 }
 
-/** A page of leases, or the first keys of one. */
+/** Fetches a page of leases (`query` is empty or `from=ID`), or the first keys of one lease (`id=ID`). */
 export async function leases(query) {
   return read(await send(`console/leases?${query}`, { signal: AbortSignal.timeout(CALL_TIMEOUT) }));
 }
@@ -114,7 +114,7 @@ export function prefixRange(prefix) {
   return { key: btoa(prefix || "\0"), range_end: btoa(prefixEnd(prefix)) };
 }
 
-/** A key with its value, from the gateway's form. */
+/** Decodes a `KeyValue` from the gateway's JSON, which has bytes in base64 and numbers as strings. */
 export function readKv(kv) {
   return {
     key: atob(kv.key ?? ""),
@@ -126,15 +126,15 @@ export function readKv(kv) {
   };
 }
 
-/** One key, at a revision or now. `null` if it does not exist. */
+/** Reads a key at `revision` (0: now). Returns `kv`, which is `null` for a missing key, and the store's current revision. */
 export async function get(key, revision = 0) {
   const response = await call("kv/range", { key: btoa(key || "\0"), revision: String(revision) });
   const revisionNow = Number(response.header.revision);
   return { kv: response.kvs ? readKv(response.kvs[0]) : null, revision: revisionNow };
 }
 
-/** Changes a key if its last change is still the one at `modified`; 0 if it must not exist. Returns the key as it is now
- * if somebody else was faster. */
+/** Runs `operation` if the key's `mod_revision` is still `modified` (0: the key must not exist). Otherwise `done` is false in the
+ * result, and `kv` is the key as it is now, or `null` if it was deleted. */
 export async function change(key, modified, operation) {
   const response = await call("kv/txn", {
     compare: [{ key: btoa(key), target: "MOD", result: "EQUAL", mod_revision: String(modified) }],
@@ -147,7 +147,8 @@ export async function change(key, modified, operation) {
   return { done: false, revision, kv: kvs ? readKv(kvs[0]) : null };
 }
 
-/** All changes of a key that are still in the history, the oldest first. Only a websocket can ask whether these are all. */
+/** Resolves to the key's events (`found`, the oldest first) since the revision `compacted`. Uses a websocket, since only a
+ * progress request on the open watch shows that all events have arrived. */
 export function events(key) {
   const found = [];
   let compacted = 0;

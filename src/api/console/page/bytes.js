@@ -2,7 +2,7 @@
 
 const strict = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
-/** Characters of a name that are shown. Keys can have megabytes. */
+/** The most characters of a key that are shown. Keys can have megabytes. */
 const NAME_CHARACTERS_MAX = 2000;
 const BRIEF_CHARACTERS_MAX = 256;
 
@@ -12,7 +12,7 @@ function octets(bytes) {
   return array;
 }
 
-/** The text of UTF-8 bytes. `null` if they are something else. */
+/** Decodes UTF-8. `null` if the bytes are not valid UTF-8. */
 export function text(bytes) {
   if (!/[\x80-\xff]/.test(bytes)) return bytes;
   try {
@@ -22,7 +22,7 @@ export function text(bytes) {
   }
 }
 
-/** The text of UTF-8 bytes without control characters other than tabs and line ends. `null` if they are something else. */
+/** Decodes UTF-8. `null` if it is invalid, or has control characters other than tabs and line ends. */
 export function printable(bytes) {
   const decoded = /[\0-\x08\x0b\x0c\x0e-\x1f\x7f]/.test(bytes) ? null : text(bytes);
   return decoded == null || /[\x80-\x9f]/.test(decoded) ? null : decoded;
@@ -47,17 +47,16 @@ const cut = (string, length) => (string.length > length ? `${string.slice(0, len
 /** A text of any length as one short line. */
 export const brief = (string) => visible(cut(string, BRIEF_CHARACTERS_MAX));
 
-/** A key as one line. Bytes that are no text are escaped. */
+/** A key as one line of limited length. Escapes invisible characters, and all bytes beyond ASCII if it is not UTF-8. */
 export function name(bytes) {
   const decoded = text(bytes);
   if (decoded != null) return visible(cut(decoded, NAME_CHARACTERS_MAX));
   return cut(bytes, NAME_CHARACTERS_MAX).replace(/[\0-\x1f\x7f-\xff]/g, escape);
 }
 
-/** Bytes as hex digits. */
 export const toHex = (bytes) => Array.from(bytes, (byte) => byte.charCodeAt(0).toString(16).padStart(2, "0")).join(" ");
 
-/** Bytes from hex digits with any white space. `null` if there is something else. */
+/** Parses pairs of hex digits, and ignores white space. `null` for any other input. */
 export function fromHex(string) {
   const digits = string.replace(/\s+/g, "");
   if (digits.length % 2 || /[^0-9a-f]/i.test(digits)) return null;

@@ -20,12 +20,11 @@ export function svg(tag, attributes = {}, ...children) {
   return element;
 }
 
-/** Changes the text of an element, unless it has that text: selections survive. */
+/** Sets the text of an element only if it differs, so that a refresh keeps the user's text selection. */
 export function say(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
-/** A button. */
 export function button(label, onclick, attributes = {}) {
   return h("button", { type: "button", onclick, ...attributes }, label);
 }
@@ -35,7 +34,7 @@ export function message(kind, ...children) {
   return h("div", { class: `message ${kind}`, role: kind === "info" ? "status" : "alert" }, ...children);
 }
 
-/** A table with a head. Rows go into `body`. */
+/** Creates a table with the CSS class `kind` and these column titles. The caller appends rows to the returned `body`. */
 export function table(kind, columns) {
   const [head, body] = [columns.map((column) => h("th", { scope: "col" }, column)), h("tbody")];
   return { element: h("table", { class: kind }, h("thead", {}, h("tr", {}, head)), body), body };

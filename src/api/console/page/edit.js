@@ -7,7 +7,7 @@ import { explain } from "./failure.js";
 import { number } from "./format.js";
 import { indented, viewer } from "./value.js";
 
-/** Text fields turn all line ends into `\n`, so values with others are edited as hex, unless all of them are alike. */
+/** Chooses to edit a value as text or hex. Mixed line ends need hex too, since text fields turn all of them into `\n`. */
 function editing(value) {
   const decoded = text(value);
   const hasReturns = decoded?.includes("\r");
@@ -38,7 +38,7 @@ function field(form) {
   return { input, hint };
 }
 
-/** A form for the value of `kv`. `done` gets the revision of the change, or `null` if the user gave up. */
+/** Shows a form that edits the value of `kv`. `done` gets the revision of the change, or `null` if the user cancels. */
 export function editor(container, kv, done, value = kv.value) {
   const form = editing(value);
   const { input, hint } = field(form);
@@ -101,16 +101,16 @@ export function editor(container, kv, done, value = kv.value) {
   );
   input.focus();
   return {
-    /** Somebody else has changed the key. */
+    /** Warns the user that the key was changed at revision `modified`, while the editor is open. */
     note: (modified) => {
-      // It may be the change that is being saved.
+      // No warning while a save is under way: the event may be the user's own change.
       if (modified > base && !save.disabled)
         hint.textContent = `Somebody changed this key at revision ${number(modified)}. You will see both values when you save.`;
     },
   };
 }
 
-/** A button that deletes a key after a question. `done` gets the revision. */
+/** A button that deletes a key once the user confirms. `done` gets the revision of the deletion. */
 export function remover(kv, done) {
   const place = h("span", { class: "remover" });
   const ask = () => {
@@ -144,7 +144,7 @@ export function restore(kv) {
   return change(kv.key, 0, put(kv.key, kv.value, lease));
 }
 
-/** A form for a new key. `done` gets its name. */
+/** Shows a form that creates a key. `done` gets the new key. */
 export function creator(container, prefix, done) {
   const key = h("input", { class: "mono", required: true, spellcheck: "false", autocapitalize: "none" });
   key.value = text(prefix) ?? "";

@@ -59,7 +59,7 @@ export function explain(error, retry) {
   );
 }
 
-/** A text of the server as a sentence. */
+/** Capitalizes a message of the server, and ends it with a full stop. */
 export function sentence(text) {
   const begin = text.charAt(0).toUpperCase() + text.slice(1);
   return /[.!?]$/.test(begin) ? begin : `${begin}.`;

@@ -4,7 +4,7 @@ const whole = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
 
 export const number = (value) => whole.format(value);
 
-/** A rate: one decimal below 10. */
+/** Formats a rate: with one decimal if it is below 10, and as a whole number otherwise. */
 export function rate(value) {
   if (value == null) return "–";
   return value > 0 && value < 9.95 ? value.toFixed(1) : number(value);
@@ -22,7 +22,7 @@ export function bytes(value) {
   return `${unit === 0 ? value : three(value)} ${units[unit]}`;
 }
 
-/** A duration of a request, in seconds. */
+/** Formats a latency in µs, ms or s. */
 export function duration(seconds) {
   if (seconds == null) return "–";
   if (seconds < 0.9995e-3) return `${(seconds * 1e6).toFixed(0)} µs`;
@@ -30,7 +30,7 @@ export function duration(seconds) {
   return `${three(seconds)} s`;
 }
 
-/** A longer time, in seconds: its largest unit. */
+/** Formats a time span in its largest whole unit, such as "3 hours". */
 export function span(seconds) {
   for (const [length, unit] of [
     [86400, "day"],
@@ -43,14 +43,14 @@ export function span(seconds) {
   return plural(Math.max(0, Math.floor(seconds)), "second");
 }
 
-/** A time in seconds of Unix time, seen from `now` in milliseconds. */
+/** Formats `time` (Unix time in seconds) relative to `now` (Unix time in ms), such as "3 hours ago" or "in 2 days". */
 export function ago(time, now) {
   const seconds = now / 1000 - time;
-  // Clocks differ a little.
+  // A time up to 5 seconds in the future counts as now, since the clocks of machines differ a little.
   return seconds < -5 ? `in ${span(-seconds)}` : `${span(seconds)} ago`;
 }
 
-/** A TTL in seconds: its two largest units. */
+/** Formats a TTL in its two largest units, such as "1 h 30 min". */
 export function period(seconds) {
   const parts = [
     [Math.floor(seconds / 86400), "d"],

@@ -9,12 +9,12 @@ import { viewer } from "./value.js";
 
 const PAGE_VERSIONS = 10;
 
-/** What has changed from `kv` to another version. `versions` are those that are listed, the newest first. */
+/** An element with the diff between `kv` and a version that the user picks from `versions` (the newest first). */
 function comparison(kv, versions) {
   const choice = h("select", { onchange: show, onfocus: offer });
   const place = h("div");
   const others = () => versions.filter((one) => one !== kv && !one.deleted);
-  /** Older versions may have been listed meanwhile. */
+  /** Adds the versions that were loaded since the last call to the drop-down list. */
   function offer() {
     const option = ({ modified }) => h("option", { value: modified }, `revision ${number(modified)}`);
     choice.append(...others().slice(choice.length).map(option));
@@ -35,7 +35,7 @@ function comparison(kv, versions) {
   return h("div", { class: "comparison" }, h("label", {}, "Compare with", choice), place);
 }
 
-/** A version with its value, which shows when it is opened. */
+/** A list item for one version of a key. It shows the value when the user expands it. */
 function version(kv, versions, onedit) {
   const about = kv.deleted ? "deleted" : `version ${number(kv.version)}, ${bytes(kv.value.length)}`;
   const title = h("summary", {}, h("span", {}, `Revision ${number(kv.modified)}`), h("span", { class: "note" }, about));
@@ -58,7 +58,7 @@ function version(kv, versions, onedit) {
   return h("li", {}, details);
 }
 
-/** The versions before `kv`, the newest first. `kv` may be a key that does not exist: then it has revision 0. */
+/** A section that lists the versions before `kv`, the newest first. `kv.modified` is 0 if the key does not exist. */
 export function history(kv, onedit) {
   const list = h("ol", { class: "versions" });
   const end = h("div", { class: "end" });
@@ -71,7 +71,7 @@ export function history(kv, onedit) {
     oldest = older;
   };
 
-  /** Ranges find the versions since the key was created. */
+  /** Lists the next page of older versions, by range requests at older revisions. Stops at the key's creation. */
   async function more() {
     end.replaceChildren(h("p", { class: "muted" }, "Reading …"));
     try {
@@ -96,7 +96,7 @@ export function history(kv, onedit) {
     );
   }
 
-  /** Only events tell of a key that was deleted before. */
+  /** Lists the versions up to the key's last deletion. Only watch events reveal at which revisions they are. */
   async function search() {
     end.replaceChildren(h("p", { class: "muted" }, "Searching the history …"));
     try {

@@ -28,7 +28,7 @@ export function openKey(container, key) {
   container.append(title, facts, body);
   let editing = null;
   let isWritable = false;
-  /** Revision of the newest change on the page. */
+  /** The revision of the value or deletion that is displayed. 0 if there is none. */
   let shown = 0;
 
   function describe(kv) {
@@ -41,7 +41,7 @@ export function openKey(container, key) {
   }
 
   function showValue(kv) {
-    // A change of this page comes twice: as the response and as an event. The second must not close what is open.
+    // The user's own change arrives twice, as response and as event. Drawing it again would collapse the opened history.
     if (kv.modified === shown && !editing) return;
     editing = null;
     shown = kv.modified;
@@ -124,7 +124,7 @@ export function openKey(container, key) {
     const revision = await reload();
     if (revision == null) return;
     const events = follow({ key: btoa(key), prev_kv: true }, revision + 1, ended.signal);
-    // The value stays on the page if it cannot be followed any more.
+    // If the watch fails, the key's last value stays on the page, with a note.
     try {
       for await (const arrived of events) arrived.slice(-1).forEach(take);
     } catch {

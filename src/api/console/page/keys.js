@@ -21,7 +21,7 @@ function parent(key) {
   return slash <= 0 ? "" : key.slice(0, slash + 1);
 }
 
-/** The folder below `prefix` that a key is in. `null` if the key itself is there. A slash at the begin is part of the name. */
+/** The subfolder of `prefix` that has `key`. `null` if `key` is directly in `prefix`. A leading slash is part of a name. */
 function folderOf(key, prefix) {
   const slash = key.indexOf("/", prefix.length + (key[prefix.length] === "/" ? 1 : 0));
   return slash < 0 ? null : key.slice(0, slash + 1);
@@ -61,19 +61,19 @@ async function* entries(prefix, ontotal) {
   }
 }
 
-/** Counts the keys in folders with one request, and writes the counts into their notes. */
+/** Counts the keys in folders with one request. `folders` has pairs of a prefix and the element that shows its count. */
 async function showCounts(folders) {
   const success = folders.map(([folder]) => ({
     request_range: { ...prefixRange(folder), count_only: true, serializable: true },
   }));
-  // The list is useful without counts, for example if --max-txn-ops allows fewer.
+  // Ignore errors, such as more folders than --max-txn-ops allows: the folder list is useful without counts.
   const { responses = [] } = await call("kv/txn", { success }).catch(() => ({}));
   responses.forEach(({ response_range: range }, index) =>
     say(folders[index][1], plural(Number(range.count ?? 0), "key")),
   );
 }
 
-/** The links to the folders above. */
+/** The breadcrumb links from "All keys" down to `prefix`. */
 function path(prefix) {
   const links = [h("a", { href: to("keys") }, "All keys")];
   for (let at = prefix; at; at = parent(at)) {
@@ -84,7 +84,7 @@ function path(prefix) {
 }
 
 function item(entry, prefix) {
-  // The typed prefix may end within a name.
+  // Show the key from the prefix's last slash on, since a typed prefix may end in the middle of a name.
   const shown = name(entry.key.slice(prefix.lastIndexOf("/") + 1)) || name(entry.key);
   const note = h("span", { class: "note" }, entry.folder ? "" : `version ${number(entry.kv.version)}`);
   const href = to(entry.folder ? "keys" : "key", entry.key);
@@ -97,7 +97,7 @@ function item(entry, prefix) {
   return { element: h("li", {}, link), note };
 }
 
-/** The entries below a prefix. */
+/** A paged list of the keys and folders directly below `prefix`. Calls `onshown` after adding each of them. */
 function listing(prefix, onshown) {
   const items = h("ul", { class: "entries" });
   const end = h("div", { class: "end" });
@@ -135,7 +135,7 @@ function listing(prefix, onshown) {
     wanted: "",
     element: h("div", {}, total, items, end),
     begin: (restart) => {
-      // A generator that has thrown has ended.
+      // A retry must restart the whole listing: the `entries` generator cannot continue after it has thrown.
       onfailure = restart;
       more();
     },
@@ -143,7 +143,7 @@ function listing(prefix, onshown) {
   };
 }
 
-/** Whether a typed text names a key. A folder of the same name comes first, unless it has no other keys. */
+/** Whether typed text opens as a key, not as a prefix: the key exists, and is not also a folder with other keys. */
 async function isWholeKey(key) {
   const count = (range) =>
     call("kv/range", { ...range, count_only: true }).then(
@@ -236,7 +236,7 @@ export function open(content, place) {
     detail.replaceChildren();
     showDetail(isKey ? { key, ...openKey(detail, key) } : null);
     typed.value = text(key) ?? "";
-    // On narrow screens the key takes the place of the list, which had the focus.
+    // On narrow screens the opened key hides the key list, which had the focus. So focus the key's title.
     if (isKey && list.offsetParent === null) detail.querySelector("h2").focus();
     if (!isKey) {
       detail.append(h("p", { class: "muted hint" }, "Choose a key to see its value and its history."));

@@ -20,7 +20,7 @@ export const KINDS = new Map([
 /**
  * Each message begins a line, and its fields follow. A field is `number=name:type`:
  *
- * - Without a number, it has the number after that of the field before it. The first one has 1.
+ * - Without a number, it has the previous field's number plus one. The first one has 1.
  * - After the name, `[]` marks a list and `{}` a map. `!` marks a field whose zero is shown, as in Kubernetes' JSON.
  * - The name `...` puts the fields of a message into the one around it.
  * - Without a type, it is a string. Types in lower case are in `protobuf.js`; `other` is a message without names.

@@ -41,7 +41,7 @@ function fromProtobuf(value) {
   const metadata = fields.get("metadata");
   const written = () => yaml(new Map([["apiVersion", apiVersion], ["kind", kind], ...fields]));
   const whole = written();
-  // As in kubectl: they are long, and come before the fields that matter.
+  // Hide `managedFields` by default, as kubectl does: they are long, and come before the fields that matter.
   const hasManagedFields = metadata instanceof Map && metadata.delete("managedFields");
   const note = isKnown ? null : "The console has no names for the fields of this kind, so it shows their numbers.";
   return { apiVersion, kind, metadata, note, fields: hasManagedFields ? written() : whole, whole };
@@ -58,8 +58,8 @@ function fromJson(value) {
 }
 
 /**
- * The object in a value, or `null`. It has `kind`, and what is known of `apiVersion`, `metadata` and a `note` for the user.
- * For protobuf, `whole` is its text, and `fields` is that text without `managedFields`.
+ * The Kubernetes object in a value, or `null`. It has `kind`, and may have `apiVersion`, `metadata` and a `note` for the user.
+ * For protobuf, `whole` is the object as YAML, and `fields` is that YAML without `managedFields`.
  */
 export function object(value) {
   const [, provider, version, key] = ENCRYPTED.exec(value) ?? [];
@@ -68,14 +68,14 @@ export function object(value) {
   return { kind: "Encrypted object", note };
 }
 
-/** A few words about a value that is not text, without reading its fields. `null` if it is not from Kubernetes. */
+/** The kind of a protobuf or encrypted Kubernetes object, without decoding its fields. `null` for any other value. */
 export function kindOf(value) {
   if (ENCRYPTED.test(value)) return "Encrypted object";
   const kind = bounded((reader) => unwrap(value, Object.assign(reader, { left: 16 })))?.kind;
   return kind ? brief(kind) : null;
 }
 
-/** Metadata are a `Map` from protobuf or an object from JSON, and their fields may have any type. */
+/** Reads a field of Kubernetes metadata: a `Map` from protobuf or an object from JSON. The result may have any type. */
 const field = (from, name) => (from instanceof Map ? from.get(name) : from?.[name]);
 const string = (value) => (typeof value === "string" ? brief(value) : "");
 

@@ -9,16 +9,16 @@ import { number, period, plural } from "./format.js";
 
 const ONLY_ROOT = "Only a user with the role root sees";
 
-/** An id of the API, which is a signed decimal number, in hex. */
+/** Formats a lease id as 16 hex digits. The gateway sends it as a signed decimal number. */
 export const leaseName = (id) => BigInt.asUintN(64, BigInt(id)).toString(16).padStart(16, "0");
 
-/** The id of the API for hex digits. `null` if they are not an id. */
+/** Converts a lease id from hex to the gateway's signed decimal form. `null` unless it is 1 to 16 hex digits. */
 const parse = (hex) => (/^[0-9a-f]{1,16}$/i.test(hex) ? BigInt.asIntN(64, BigInt(`0x${hex}`)).toString() : null);
 
 const timeToLive = (id) => call("lease/timetolive", { ID: id });
 const remaining = ({ TTL: left = 0 }) => (Number(left) < 0 ? "ended" : period(Number(left)));
 
-/** A key that was cut leads to the keys that begin like it. */
+/** A link to a key. If the server has truncated the key (`cut`), the link lists the keys with that prefix. */
 function keyLink({ key: encoded, cut }, attributes) {
   const key = atob(encoded);
   return h("a", { href: to(cut ? "keys" : "key", key), ...attributes }, h("span", {}, name(key), cut ? "…" : ""));
@@ -26,7 +26,7 @@ function keyLink({ key: encoded, cut }, attributes) {
 
 function row({ id, granted_ttl: granted, count, more, first }) {
   const left = h("td", { "data-label": "Remaining" }, "…");
-  // Only the leader knows it.
+  // The remaining TTL needs a separate request, since only the leader knows it.
   timeToLive(id).then(
     (response) => say(left, remaining(response)),
     () => say(left, "unknown"),

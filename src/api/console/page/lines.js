@@ -6,13 +6,13 @@ import { plural } from "./format.js";
 import { object } from "./kubernetes.js";
 import { dump, indented } from "./value.js";
 
-/** If the changed parts have more pairs of lines, all of their lines count as changed. */
+/** Limit of old lines times new lines for an exact diff. Above it, all lines from the first to the last change are marked. */
 const PAIRS_MAX = 4_000_000;
 const CONTEXT_LINES = 2;
 const SHOWN_LINES = 1000;
 const SHOWN_CHARACTERS = 400;
 
-/** Two values as texts of the same form. */
+/** Converts two values to texts for a diff, both in the same form: YAML, indented JSON, plain text or a hex dump. */
 function texts(values) {
   const [a, b] = values.map(object);
   if (a?.fields && b?.fields) return a.fields === b.fields ? [a.whole, b.whole] : [a.fields, b.fields];
@@ -22,7 +22,7 @@ function texts(values) {
   return json.includes(null) || json[0] === json[1] ? decoded : json;
 }
 
-/** The lengths of the longest common subsequences of all ends of `a` and `b`. */
+/** A table that has at `[i][j]` the length of the longest common subsequence of `a.slice(i)` and `b.slice(j)`. */
 function common(a, b) {
   const lengths = Array.from({ length: a.length + 1 }, () => new Uint16Array(b.length + 1));
   for (let i = a.length - 1; i >= 0; i -= 1) {
@@ -33,7 +33,7 @@ function common(a, b) {
   return lengths;
 }
 
-/** Each line with `-`, `+` or a space. */
+/** The diff of two lists of lines, as `[mark, line]` pairs. The mark is `-` (only in `a`), `+` (only in `b`) or a space. */
 function align(a, b) {
   const lengths = common(a, b);
   const found = [];
@@ -54,7 +54,7 @@ function align(a, b) {
   return found;
 }
 
-/** The result of `align` for texts of any length. Equal lines at both ends cost little. */
+/** The diff of two lists of lines as `[mark, line]` pairs, with bounded work. Equal lines at both ends cost little. */
 function compare(a, b) {
   const shortest = Math.min(a.length, b.length);
   let [head, tail] = [0, 0];
@@ -67,7 +67,7 @@ function compare(a, b) {
   return marked(" ", a.slice(0, head)).concat(middle, marked(" ", a.slice(a.length - tail)));
 }
 
-/** The places of the changed lines, of their neighbours, and of the less indented lines that they belong to. */
+/** Indexes of the diff's lines to show: changed lines, their neighbours, and the less indented lines that enclose them. */
 function excerpt(compared) {
   const shown = new Set();
   const parents = [];

@@ -24,7 +24,7 @@ const content = document.getElementById("content");
 let open = null;
 
 function show() {
-  // The link that skips the navigation.
+  // `#content` is not a route: it is the target of the accessibility link that skips the navigation.
   if (location.hash === "#content") return;
   const place = here();
   const page = Object.hasOwn(PAGES, place.page) ? PAGES[place.page] : overview;
@@ -39,7 +39,7 @@ function show() {
   showTitle();
 }
 
-/** A missing leader also shows in the title of the tab. */
+/** Updates the banner about a missing leader, and the tab's title: the banner's title if any, else the page's name. */
 function showTitle() {
   const alarm = showBanner(document.getElementById("banner"), session.error ? null : session.status);
   document.title = `${alarm ?? TITLES.get(open.page)} · Urd`;
@@ -56,7 +56,7 @@ function showUser() {
 
 function leave() {
   logout();
-  // Nothing that the user has seen stays on the page.
+  // Reopen the page, so that no data of the logged-out user stay visible.
   open.view.close();
   open = null;
   show();

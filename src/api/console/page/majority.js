@@ -20,12 +20,12 @@ function parts(status) {
   ];
 }
 
-/** Fills or hides the banner. Returns its title, if it has one. */
+/** Shows the banner about a missing leader, or hides it. Returns its title, or `undefined` if it is hidden. */
 export function showBanner(banner, status) {
   const [title, ...texts] = status ? parts(status) : [];
   banner.hidden = !title;
   banner.classList.toggle("lost", Boolean(title) && isLost(status));
-  // Screen readers read an alert again whenever it is replaced.
+  // Replace the banner only if its text changes: screen readers read an alert again whenever it is replaced.
   if (banner.textContent !== [title, ...texts].join("")) {
     banner.replaceChildren(...(title ? [h("strong", {}, title), ...texts.map((text) => h("p", {}, text))] : []));
   }

@@ -11,15 +11,15 @@ const ALARMS = {
   CORRUPT: "has other data than the leader, so the cluster refuses writes. Replace this member.",
 };
 
-/** The newest entry that any member knows. */
+/** The highest commit index that any member reports. */
 export const newest = (members) => Math.max(0, ...members.map((member) => member.report?.committed ?? 0));
 
-/** What is wrong with the cluster, the worst first. */
+/** A sentence for each problem of the cluster: those of the whole cluster first, then those of each member. */
 export function problems(status) {
   const { members, alarms } = status;
   const name = (id) => members.find((member) => member.id === id)?.name || id;
   const found = status.refusal ? [`Requests are refused: ${status.refusal}.`] : [];
-  // The banner explains a lost majority.
+  // A lost majority is not listed as a problem here, because the page's banner already reports it.
   if (!status.majority.has_leader && !isLost(status)) found.push("There is no leader.");
   for (const { member, alarm } of alarms) found.push(`${name(member)} ${ALARMS[alarm] ?? `has the alarm ${alarm}.`}`);
   for (const member of members) {
@@ -43,12 +43,12 @@ export function headline(status) {
   return found.length === 1 ? "One thing needs attention" : `${found.length} things need attention`;
 }
 
-/** Entries that a member lags behind, and the time in which the cluster wrote them. */
+/** The text for a member's lag: the number of entries, or "in step" if the cluster writes that many in under a second. */
 function lag(member, members, entriesPerSecond) {
   if (!member.report) return "–";
   const entries = newest(members) - member.report.applied;
   const seconds = entries / (entriesPerSecond || 1);
-  // The members report one after the other, and entries arrive meanwhile.
+  // Ignore a lag below one second: the members' reports are from different moments, and entries arrive in between.
   return seconds < 1 ? "in step" : `${number(entries)} entries`;
 }
 
@@ -65,13 +65,13 @@ const COLUMNS = {
   Version: (member) => member.report?.version ?? "–",
 };
 
-/** The other members' consoles, as they would be at their own client URLs. */
+/** The URL of a member's console, at its first HTTP or HTTPS client URL. `undefined` if it has no such URL. */
 function consoleOf(member) {
   const url = member.client_urls.find((url) => /^https?:/.test(url));
   return url && `${url.replace(/\/$/, "")}/console`;
 }
 
-/** The kind of the dot before a member's name, and what the name does not say. */
+/** A member's state as `[CSS class of its status dot, note after its name]`. */
 function state(member) {
   if (member.connected === false) return ["bad", "unreachable"];
   if (isRepairing(member)) return ["warn", "repairs its files"];
@@ -99,7 +99,7 @@ function row(member, isOwn) {
   return { element, update };
 }
 
-/** The table of members. Its rows stay as long as the members do. */
+/** The table of members. `update` rebuilds the rows only if the members, their names or their client URLs change. */
 export function memberTable() {
   const body = h("tbody");
   const head = h(

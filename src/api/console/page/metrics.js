@@ -1,4 +1,4 @@
-// Reads Prometheus' text format, and computes rates and quantiles between two pages.
+// Reads Prometheus' text format, and computes quantiles between two readings of a histogram.
 
 const LABEL = /(\w+)="((?:[^"\\]|\\.)*)"/g;
 
@@ -43,7 +43,7 @@ export class Metrics {
   }
 }
 
-/** Quantiles of what was counted between two readings of a histogram. `null` if that is nothing. */
+/** The `wanted` quantiles of the observations between two readings of a histogram. `null` if there were no observations. */
 export function quantiles(before, after, wanted) {
   const earlier = new Map(before);
   const counts = after.map(([bound, count]) => [bound, count - (earlier.get(bound) ?? 0)]);
@@ -54,7 +54,7 @@ export function quantiles(before, after, wanted) {
     const at = counts.findIndex(([, count]) => count >= rank);
     const [bound, count] = counts[at];
     const [lower, below] = at > 0 ? counts[at - 1] : [0, 0];
-    // Above the last bound nothing more is known.
+    // The `+Inf` bucket cannot be interpolated, so return the highest finite bound.
     if (bound === Infinity) return lower;
     return lower + (bound - lower) * ((rank - below) / (count - below || 1));
   });

@@ -26,7 +26,7 @@ const figure = (label, name) => {
   return { value, element: h("span", { class: `figure ${name}` }, value, h("span", {}, label)) };
 };
 
-/** Buttons for the seconds that the plots show. */
+/** Buttons that choose the time span of the plots. `onchoose` gets it in seconds. */
 function spans(onchoose) {
   const choice = (label, seconds) => {
     const choose = () => {
@@ -181,7 +181,7 @@ function space() {
   return { element: section("Data of this member", sizes, bar, list, advice), update };
 }
 
-/** A list of names with their calls a second. */
+/** A section that ranks prefixes or clients by calls a second. It shows the text `empty` if there are none. */
 function ranking(title, empty) {
   const list = h("ol", { class: "ranking" });
   const update = (entries) => {
@@ -216,7 +216,7 @@ function busiest() {
   let shown = "";
   const update = ({ busiest }) => {
     const now = JSON.stringify(busiest);
-    // A link that has the focus keeps it as long as possible.
+    // Do not rebuild unchanged rankings: a link in them would lose the keyboard focus.
     if (now === shown) return;
     shown = now;
     element.hidden = !busiest;
@@ -265,7 +265,7 @@ export function open(content) {
       say(title, status.refusal ? "Requests are refused" : "Log in to see the cluster");
       say(detail, status.refusal ?? "");
       list.replaceChildren();
-      // What somebody is typing stays.
+      // Create the login form only once, so that a refresh keeps the text that the user has typed.
       if (!form) place.replaceChildren((form = loginForm(refresh)));
       return;
     }

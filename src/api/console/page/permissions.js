@@ -1,4 +1,4 @@
-// What the roles of the user allow. The member checks each request itself: this only decides what the page offers.
+// The permissions of the logged-in user. They only decide what the page offers: the member checks each request itself.
 
 import { to } from "./address.js";
 import { call } from "./api.js";
@@ -33,7 +33,7 @@ function own() {
   return known.permissions;
 }
 
-/** Whether the user may change `key`; without one, any key. True if the permissions cannot be read. */
+/** Whether the user may change `key`, or at least one key if it is omitted. True if the permissions cannot be read. */
 export async function mayWrite(key) {
   const { status, user } = session;
   if (!status?.authentication || status.root) return true;
@@ -46,7 +46,7 @@ export async function mayWrite(key) {
   );
 }
 
-/** Links to what the user may read, once they are known. */
+/** A list of links to the keys and prefixes that the user may read. It fills once the permissions are fetched. */
 export function allowed() {
   const list = h("ul", { class: "entries" });
   const link = ({ key, end }) =>
@@ -57,7 +57,7 @@ export function allowed() {
       h("span", { class: "note" }, "allowed by your roles"),
     );
   const show = (found) => list.append(...found.filter(({ reads }) => reads).map((one) => h("li", {}, link(one))));
-  // Without the list, the message above it still says what is wrong.
+  // If the permissions cannot be fetched, the list stays empty. The caller still shows its "no permission" message.
   if (session.user) own().then(show, () => {});
   return list;
 }

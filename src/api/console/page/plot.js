@@ -11,7 +11,7 @@ export function shownSpan(samples) {
   return Math.max(60, known);
 }
 
-/** The next number of the form 1, 2 or 5 times a power of ten. */
+/** Rounds `value` up to 1, 2 or 5 times a power of ten. */
 function round(value) {
   const power = 10 ** Math.floor(Math.log10(value));
   return [1, 2, 5, 10].find((step) => step * power >= value * 0.999) * power;
@@ -73,7 +73,7 @@ export class Plot {
   scale() {
     const values = this.samples.flatMap((sample) => this.lines.map(({ value }) => value(sample) ?? 0));
     const highest = Math.max(1, ...values);
-    // It only falls when much of the plot would be empty, so that the axis does not flicker.
+    // The top of the y axis falls only when much of the plot would be empty, so that the axis does not flicker.
     if (highest > this.top || highest < this.top / 5) this.top = round(highest * 1.1);
   }
 
@@ -87,7 +87,7 @@ export class Plot {
     });
   }
 
-  /** The points of a line, in runs between samples without a value. */
+  /** The points of a line, split into unbroken pieces at the samples for which `value` returns nothing. */
   runs(value) {
     const runs = [];
     let run = null;
@@ -116,7 +116,7 @@ export class Plot {
     }
   }
 
-  /** Marks the time of a sample, or none. */
+  /** Draws a vertical marker at the time of `sample`. `null` removes the marker. */
   mark(sample) {
     this.marker.setAttribute("d", sample ? `M${this.x(sample.time).toFixed(1)} 0V${HEIGHT}` : "");
   }

@@ -5,9 +5,9 @@
 import { printable } from "./bytes.js";
 import { MESSAGES } from "./kinds.js";
 
-/** Fields that are read of one value, including those of failed guesses. */
+/** The most protobuf fields that a `Reader` parses, including those of bytes that turn out not to be a message. */
 const FIELDS_MAX = 100_000;
-/** Deeper messages are shown as bytes. */
+/** Messages that are nested more deeply than this are shown as text or bytes. */
 const DEPTH_MAX = 24;
 const FIELD_NUMBER_MAX = 2 ** 29 - 1;
 const [VARINT, FIXED_64, DELIMITED, FIXED_32] = [0, 1, 2, 5];
@@ -102,7 +102,7 @@ export class Reader {
         else within(name, new Map()).set(printable(key), this.value(entry.get(2) ?? "", type, depth));
       } else {
         const value = this.value(raw, type, depth);
-        // Kubernetes writes most fields even if they are not set.
+        // Hide fields with a zero value: Kubernetes encodes most fields even if they are not set.
         const isUnset = value === "" || value === 0n || value === false;
         if (name === "..." && value instanceof Map) value.forEach((inner, key) => found.set(key, inner));
         else if (value != null && (!isUnset || mark === "!")) found.set(name, value);
@@ -112,7 +112,7 @@ export class Reader {
     return found;
   }
 
-  /** The value of a field with a known type. Data that do not fit the type are guessed. */
+  /** Decodes a field as `type`. If the bytes do not fit it, their type is guessed. `null` for an unset time. */
   value(raw, type, depth) {
     if (typeof raw !== "string") return type === "bool" ? raw !== 0n : raw;
     if (type === "string" || type === "bytes") return textOrBinary(raw);
@@ -121,7 +121,7 @@ export class Reader {
     return known ?? this.guess(raw, depth);
   }
 
-  /** A message that Kubernetes' JSON has as one value. */
+  /** Decodes a message that Kubernetes' JSON has as one value: quantity, raw, port or time. `null` for anything else. */
   wrapped(raw, type) {
     const fields = this.record(raw);
     if (!fields) return null;
@@ -135,7 +135,7 @@ export class Reader {
     return date.toISOString().replace(".000", microseconds > 0 ? `.${String(microseconds).padStart(6, "0")}` : "");
   }
 
-  /** The value of a field without a known type. A message whose first field is 1 begins with a line feed. */
+  /** Decodes a field of unknown type. Text that begins with `\n` is tried as a message first: that byte is field 1's tag. */
   guess(raw, depth) {
     if (typeof raw !== "string") return raw;
     const decoded = printable(raw);
@@ -143,7 +143,7 @@ export class Reader {
     return this.message(raw, null, depth + 1) ?? decoded ?? new Binary(raw);
   }
 
-  /** An object of Kubernetes. Without a `kind` of `kinds.js`, only its metadata have names. */
+  /** Decodes a Kubernetes object. If `kinds.js` lacks `kind`, only the metadata get field names. `null` if it is malformed. */
   object(bytes, kind) {
     return this.message(bytes, SCHEMAS.get(kind) ?? new Map([[1, { name: "metadata", type: "ObjectMeta" }]]));
   }

@@ -6,23 +6,23 @@ export const STAGES = ["queue", "log", "replicate", "apply", "answer"];
 export const HOUR = 3600;
 /** Seconds for which the page keeps its own samples. */
 export const RECENT = 300;
-/** Lines have a gap where samples are farther apart, in milliseconds. */
+/** The longest time between two samples that a plot connects with a line, in milliseconds. */
 const GAP = 30_000;
 
 const since = (samples, time) => samples.filter((sample) => sample.time > time);
 
 export class Samples {
-  /** From the member. */
+  /** The samples that the member has recorded, for up to an hour. */
   coarse = [];
-  /** From two consecutive statuses. */
+  /** The samples that the page has computed, each from two consecutive responses of `/console/status`. */
   fine = [];
 
-  /** The time after which the member's samples are missing here. */
+  /** The Unix time in milliseconds of the newest sample received from the member. 0 if there is none. */
   get known() {
     return this.coarse.at(-1)?.time ?? 0;
   }
 
-  /** Adds the `samples` of a status, and drops those that are too old or that the clock has gone back over. */
+  /** Adds the `samples` of a status. Drops samples that are too old, or in the future because the clock was set back. */
   update({ samples, time: now }) {
     const seconds = (both) => both?.map((microseconds) => microseconds / 1e6);
     const read = ([time, calls, writes, stages]) => ({
@@ -39,7 +39,7 @@ export class Samples {
   /** The samples of the last `seconds`, the oldest first. */
   last(seconds) {
     const { coarse, fine } = this;
-    // Fine samples at the end of an hour would look like noise.
+    // A long plot prefers the member's coarse samples: the page's finer ones would look like noise at its right end.
     const isLong = seconds > RECENT && coarse.length > 0 && this.known - coarse[0].time > RECENT * 1000;
     const border = isLong ? this.known : (fine[0]?.time ?? Infinity) - 1;
     const all = [...coarse.filter(({ time }) => time <= border), ...since(fine, border)];

@@ -9,16 +9,16 @@ import { explain } from "./failure.js";
 import { number, plural } from "./format.js";
 import { allowed } from "./permissions.js";
 
-/** A step ends when it reaches one of these. */
+/** A search pauses after this many matches, keys read or bytes of keys read, until the user continues it. */
 const STEP_MATCHES = 100;
 const STEP_KEYS = 250_000;
 const STEP_BYTES = 32_000_000;
-/** Requests begin small, and grow as long as their names fit into `REQUEST_BYTES`. */
+/** The `limit` of a search's first range request. Later ones grow as long as their keys fit into `REQUEST_BYTES`. */
 const REQUEST_KEYS_MIN = 20;
 const REQUEST_KEYS_MAX = 5000;
 const REQUEST_BYTES = 1_000_000;
 
-/** Only ASCII has a case here: the other bytes are parts of characters. */
+/** Converts only ASCII letters to lower case: higher bytes are parts of UTF-8 characters. */
 const folded = (bytes) => bytes.replace(/[A-Z]+/g, (letters) => letters.toLowerCase());
 
 function item(key, begin, at, length) {
@@ -39,7 +39,7 @@ export function search(prefix, wanted, onshown) {
   let [from, limit, searched, total] = [prefix || "\0", REQUEST_KEYS_MIN, 0, 0];
   let [isStopped, isClosed] = [false, false];
 
-  /** Reads the next names, and lists the matches until `step` is used up. Returns whether there are more names. */
+  /** Reads the next keys, and lists the matches, charging the budget `step`. Returns whether keys remain to be searched. */
   async function next(step) {
     const range = { key: btoa(from), range_end: btoa(prefixEnd(prefix)) };
     const response = await call("kv/range", { ...range, limit, keys_only: true, serializable: true });

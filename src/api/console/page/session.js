@@ -8,21 +8,21 @@ import { STAGES, Samples } from "./samples.js";
 const INTERVAL = 2000;
 
 const listeners = new Set();
-/** Counts logins and logouts. A status that was requested before the last one is for another user. */
+/** Counts logins and logouts, so that a status that was requested for the previous user can be discarded. */
 let identity = 0;
 
 export const session = {
   /** The newest status. `null` before the first one. */
   status: null,
-  /** Why there is no newer status. */
+  /** The `Failure` of the last status request. `null` if it succeeded. */
   error: null,
   metrics: null,
-  /** What the plots show. */
+  /** The load and latency samples for the plots. */
   samples: new Samples(),
   user: null,
 };
 
-/** Calls `listener` now and after each change. Returns a function that ends this. */
+/** Calls `listener` now and after each status request. Returns a function that unsubscribes it. */
 export function follow(listener) {
   listeners.add(listener);
   listener();
@@ -35,7 +35,7 @@ export async function login(name, password) {
   const response = await call("auth/authenticate", { name, password });
   setToken(response.token);
   identity += 1;
-  // A user sees the calls to all members, and a guest only those to this one.
+  // Discard the samples: before the login they counted the calls to this member only, and now those to all members.
   Object.assign(session, { user: name, samples: new Samples() });
   await refresh();
 }
@@ -47,7 +47,7 @@ export function logout() {
   refresh();
 }
 
-/** What a member did a second since the status before. Its own clock measures the time. */
+/** A member's calls and writes a second since the status `before`. `null` if a report is missing or it has restarted. */
 function ratesOf(member, before) {
   const known = before?.members?.find((one) => one.id === member.id);
   const [now, earlier] = [member.report, known?.report];
@@ -72,7 +72,7 @@ function sampleOf(time, before, metrics, status) {
   const stages = Object.fromEntries(STAGES.map((stage) => [stage, stageOf(stage, before.metrics, metrics)]));
   const known = (status.members ?? []).filter((member) => member.rates);
   if (!known.length) {
-    // Metrics have the calls of this member only.
+    // Without rates from the members' reports, use the metrics, which count the calls to this member only.
     return {
       time,
       calls: rate("grpc_server_started_total"),
@@ -95,7 +95,7 @@ function take(newest) {
     newest.entriesPerSecond = entries / ((time - session.status.time) / 1000);
   }
   const metrics = new Metrics(newest.metrics);
-  // After a pause, such as a hidden tab, the plots have the member's samples instead.
+  // After a pause, such as a hidden tab, drop the page's own samples, so that the plots use the member's, which have no gap.
   if (before && time - before.time > 5 * INTERVAL) session.samples.fine = [];
   else if (before && time > before.time) session.samples.fine.push(sampleOf(time, before, metrics, newest));
   session.samples.update(newest);
@@ -123,7 +123,7 @@ export async function refresh() {
 export async function run() {
   for (let round = 0; ; round += 1) {
     if (!document.hidden) await refresh();
-    // The other members' reports come with the second status.
+    // Send the second request early: the first status lacks the other members' reports.
     await new Promise((resolve) => setTimeout(resolve, round === 0 ? 600 : INTERVAL));
   }
 }

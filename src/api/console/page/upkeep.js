@@ -3,12 +3,12 @@
 import { h, say } from "./dom.js";
 import { ago, number, plural, span } from "./format.js";
 
-/** A standby that lags longer needs attention. */
+/** A standby or a migration that lags its source by more than this is shown as a fault. */
 const LAG_SECONDS_MAX = 60;
-/** As in the alert on `urd_archive_age_seconds`. */
+/** An older archive is shown as a fault. The Prometheus alert on `urd_archive_age_seconds` has the same threshold. */
 const BACKUP_SECONDS_MAX = 900;
 
-/** The members' reports. A guest has only the metrics of this member. */
+/** Each member's report on its background work. Without reports, as before a login, one is made from this member's metrics. */
 function reports({ members }, metrics) {
   const reported = (members ?? []).filter(({ report }) => report?.upkeep);
   if (reported.length) return reported.map(({ name, report }) => ({ name, damaged: report.damaged, ...report.upkeep }));
@@ -34,7 +34,7 @@ const highest = (members, field) => members.reduce((best, one) => (one[field] > 
 /** Whether a member responds to its peers that it is repairing its files. It serves no clients meanwhile. */
 export const isRepairing = (member) => /repairs its files/.test(member.error ?? "");
 
-// Each of these returns the kind of its dot, a few words, and a detail.
+// Each of the next four functions describes a tile as `[CSS class of its dot, state, detail]`. `null` hides the tile.
 
 function migration({ members, metrics, now }) {
   const value = (name) => metrics.sum(`urd_migration_${name}`);
@@ -60,7 +60,7 @@ function backup({ members }) {
   if (!archiving.length) return ["", "No archive", "Snapshots that clients save are not known here."];
   const failing = archiving.filter((member) => member.archive_failing);
   const { archived_revision: revision } = highest(archiving, "archived_revision");
-  // A member that lags behind the others takes the archive for newer than it is.
+  // Take the highest age among the members with the newest archived revision: a lagging member reports too low an age.
   const complete = archiving.filter((member) => member.archived_revision === revision);
   const { archive_age: age } = highest(complete, "archive_age");
   const old = `${span(age)} old`;

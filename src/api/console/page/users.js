@@ -1,4 +1,4 @@
-// The page of users and roles. `root` sees all of them, and another user sees only that user's own.
+// The page of users and roles. `root` sees all of them. Other users see only themselves and their own roles.
 
 import { to } from "./address.js";
 import { call, prefixEnd } from "./api.js";
@@ -9,11 +9,11 @@ import { number, plural } from "./format.js";
 import { permissionsOf, rolesOf } from "./permissions.js";
 import { session } from "./session.js";
 
-/** Each row costs a request. */
+/** Users or roles that a table loads at a time. Each row costs a request. */
 const PAGE_ROWS = 50;
 const SHOWN_ITEMS = 100;
 
-/** The first items of a cell, and how many others there are. */
+/** The first `SHOWN_ITEMS` items, rendered by `show`, and a count of the rest. The text `none` if there are no items. */
 function some(items, show, none) {
   const rest = items.length - SHOWN_ITEMS;
   const note = items.length ? rest > 0 && `and ${number(rest)} more` : none;

@@ -4,7 +4,7 @@ import { printable, text, toHex } from "./bytes.js";
 import { button, h } from "./dom.js";
 import { object, summary } from "./kubernetes.js";
 
-/** Deep nesting makes the indentation grow with the square of a value's length. */
+/** Limit of all indentation in one JSON value: with deep nesting it grows with the square of the value's length. */
 const INDENT_CHARACTERS_MAX = 16_000_000;
 
 /** Indented JSON. Numbers stay as they are written. `null` if the text is no object or array, or is nested too deeply. */
@@ -46,7 +46,7 @@ export function dump(bytes) {
 /** Longer values are cut until somebody asks for the rest: a browser needs seconds to lay out megabytes. */
 const SHOWN_BYTES = 100_000;
 
-/** A value with buttons for its form. */
+/** An element that shows a value, with buttons to switch between Kubernetes' fields, JSON, text and hex. */
 export function viewer(bytes) {
   const [decoded, found] = [text(bytes), object(bytes)];
   const isText = printable(bytes) != null;

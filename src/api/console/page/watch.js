@@ -29,8 +29,8 @@ async function* once(range, start, signal) {
   }
 }
 
-/** The same, and connects again whenever the connection has ended. Calls `onbreak` then, with the compacted revision if
- * events may be missing. */
+/** Yields lists of the events in `range` from revision `start` on, and reconnects whenever the watch breaks. Before that it calls
+ * `onbreak`: with the compacted revision if events may be missing, and with 0 otherwise. */
 export async function* follow(range, start, signal, onbreak = () => {}) {
   let next = start;
   while (!signal.aborted) {
@@ -43,7 +43,7 @@ export async function* follow(range, start, signal, onbreak = () => {}) {
     } catch (error) {
       if (signal.aborted) return;
       compacted = error.compacted ?? 0;
-      // Without a member or a leader, the next attempt may succeed.
+      // Retry only after a compaction, an unreachable member (code 0) or UNAVAILABLE (code 14), such as a missing leader.
       if (!compacted && error.code !== 0 && error.code !== 14) throw error;
       next = Math.max(next, compacted);
     }
@@ -103,7 +103,7 @@ export function open(content, { key: begin }) {
 
   const describe = (text) => say(state, `${text}${count ? ` · ${plural(count, "change")} so far` : ""}`);
 
-  /** Draws once a frame, however many events there are. */
+  /** Adds the queued events to the top of the list in one batch. While paused, only shows how many are queued. */
   function draw() {
     if (isPaused) return describe(`Paused, ${plural(waiting.length, "new change")}`);
     const time = new Date().toLocaleTimeString();
@@ -124,7 +124,7 @@ export function open(content, { key: begin }) {
     if (!waiting.length && !isPaused) requestAnimationFrame(draw);
     waiting.push(...events);
     if (isPaused) draw();
-    // The newest are shown, and a pause may be long.
+    // Bound the queue of events during a long pause: only the newest ones will be shown.
     if (waiting.length > 10 * SHOWN_EVENTS) waiting.splice(0, waiting.length - SHOWN_EVENTS);
   }
 

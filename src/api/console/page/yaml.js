@@ -3,7 +3,7 @@
 import { visible } from "./bytes.js";
 import { Binary } from "./protobuf.js";
 
-/** Strings without quotes must not look like numbers, truth values or structure. */
+/** Whether a string needs no quotes in YAML: it does not look like a number, a boolean, null or YAML syntax. */
 const isPlain = (string) =>
   /^[\w/][\w ./:@=+,()-]*$/.test(string) && !/: |[: ]$|^(true|false|null|\d[\d.]*)$/i.test(string);
 
@@ -18,7 +18,7 @@ function scalar(value) {
 /** Texts with more lines are written as one quoted line, since each line would be indented. */
 const BLOCK_LINES_MAX = 5000;
 
-/** Writes a value after `head`, which is a name with its colon or the dash of a list. `indent` is that of its parts. */
+/** Appends `value` to `lines`, after `head`: a name with its colon, or a list's dash. Nested lines begin with `indent`. */
 function write(lines, head, value, indent) {
   const block = typeof value === "string" && value.includes("\n") && value.split("\n", BLOCK_LINES_MAX + 1);
   if (value instanceof Map && value.size) {
@@ -42,7 +42,7 @@ function fields(lines, message, indent, first) {
   }
 }
 
-/** The text of a message. */
+/** Formats a decoded protobuf message (a `Map`) as YAML. */
 export function yaml(message) {
   const lines = [];
   fields(lines, message, "", "");

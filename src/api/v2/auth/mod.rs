@@ -214,7 +214,7 @@ async fn user<N: Log>(node: &Rc<N>, name: &str) -> Outcome {
     }
 }
 
-/// The JSON of a user with its roles, and the name of the first role that does not exist.
+/// The JSON of a user with its existing roles, and the name of its first role that does not exist, if there is one.
 fn with_roles(view: &View, user: &User) -> (String, Option<String>) {
     let (mut roles, mut missing) = (Vec::new(), None);
     for name in user.roles.iter().flatten() {

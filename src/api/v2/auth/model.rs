@@ -59,7 +59,7 @@ impl User {
         })
     }
 
-    /// The user as JSON. Responses to clients leave out the password.
+    /// The user as JSON. `with_password` is set for the stored record, and not for responses to clients.
     pub(super) fn write(&self, with_password: bool) -> String {
         let mut text = r#"{"user":"#.to_owned();
         json::string(&mut text, self.name.as_bytes());
@@ -166,7 +166,7 @@ impl Role {
     }
 }
 
-/// A pattern that ends with `*` matches all keys with the prefix before it. Others match one key.
+/// Whether a permission's pattern covers `key`. A final `*` matches any rest, and only such a pattern allows `recursive`.
 fn matches(pattern: &str, key: &str, recursive: bool) -> bool {
     match pattern.strip_suffix('*') {
         Some(beginning) => key.starts_with(beginning),

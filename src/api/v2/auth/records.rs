@@ -21,20 +21,20 @@ pub(super) fn path(directory: &str, name: &str) -> Option<String> {
     is_name.then(|| format!("{directory}/{name}"))
 }
 
-/// The JSON of a stored user or role, and its modified index.
+/// The JSON of a stored user or role, and its modified index. `None` if it does not exist.
 fn find(view: &View, directory: &str, name: &str) -> Option<(bytes::Bytes, u64)> {
     let path = Path::auth(&path(directory, name)?);
     let node = view.v2_get(&path, false, 0).ok()?.node;
     Some((node.value?, node.modified_index))
 }
 
-/// Reads a stored user, with the modified index of its v2 node.
+/// Reads a stored user, with the modified index of its v2 node. `None` if the record is missing or malformed.
 pub(super) fn user(view: &View, name: &str) -> Option<(User, u64)> {
     let (text, index) = find(view, USERS, name)?;
     Some((User::parse(&text).ok()?.with_own_role(), index))
 }
 
-/// Reads a stored role, with the modified index of its v2 node.
+/// Reads a stored role, with the modified index of its v2 node (0 for `root`). `None` if the record is missing or malformed.
 pub(super) fn role(view: &View, name: &str) -> Option<(Role, u64)> {
     if name == ROOT {
         return Some((Role::root(), 0));

@@ -1,7 +1,7 @@
-//! Calls while this cluster does not have etcd's users, and so does not know whether authentication is enabled.
+//! Admits calls while a migration has not copied etcd's users yet, and so does not know whether authentication is enabled.
 //!
-//! The cluster is *closed* then. It serves only health checks, and the calls that manage it. For these etcd decides: logins go
-//! to etcd, and etcd must accept the caller's token as that of `root`, or have authentication disabled.
+//! The cluster is *closed* then. It serves only health checks, logins and administrative calls. Logins go to etcd. For an
+//! administrative call, etcd must confirm that the caller has the role `root`, or have authentication disabled.
 
 use std::rc::Rc;
 
@@ -71,8 +71,8 @@ pub(in crate::api::v3) fn admit<N: Node>(node: &Rc<N>, call: Call, serve: impl S
 type Verdict<T> = Result<Result<T, Status>, String>;
 
 async fn check_root<N: Tasks>(node: &N, token: Option<Secret<Bytes>>) -> Verdict<()> {
-    // Let etcd check the caller's token only if it is a valid header value. If the request arrived without a token, etcd would
-    // take the user from this member's certificate.
+    // Forward the caller's token only if it is a valid, non-blank header value. Otherwise etcd would see no token, and take the
+    // user from this member's client certificate.
     let is_sendable = |token: &Bytes| {
         token.iter().any(u8::is_ascii_graphic)
             && token.iter().all(|byte| (b' '..=b'~').contains(byte))

@@ -1,4 +1,4 @@
-//! The alarms with which a switch stops writes at etcd.
+//! The alarms that stop writes at etcd during the switch to this cluster (`urdctl migrate finish`).
 //!
 //! `CORRUPT` makes etcd reject all writes. Reads, watches, renewals of leases, `HashKV` and snapshots continue there.
 //!
@@ -72,7 +72,7 @@ pub(super) async fn raise(client: &Client, id: u64, with_nospace: bool) -> Resul
     change(client, AlarmAction::Activate, AlarmType::Corrupt, id).await
 }
 
-/// Stops etcd's writes again after the migration's `NOSPACE` or `CORRUPT` alarm was disarmed there, by raising both anew.
+/// Stops etcd's writes again after one of the migration's alarms was disarmed: raises `NOSPACE`, then `CORRUPT` anew.
 pub(super) async fn raise_again(client: &Client, id: u64) -> Result<(), Status> {
     change(client, AlarmAction::Activate, AlarmType::Nospace, id).await?;
     change(client, AlarmAction::Deactivate, AlarmType::Corrupt, id).await?;

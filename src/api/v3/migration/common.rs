@@ -1,4 +1,4 @@
-//! The timeouts, texts and headers that the parts of a migration share.
+//! The timeouts and error texts that the parts of a migration share.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Maintains etcd's alarms: undoes a switch if its member has stopped, and keeps etcd from writing after a finished switch.
+//! Undoes a switch from etcd if the member that ran it has stopped, and keeps etcd read-only after a finished switch.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! Calls of guests while this cluster follows an etcd without authentication.
+//! Calls of guests (clients without credentials) while this cluster follows an etcd without authentication.
 //!
 //! An operator may enable authentication at etcd at any time, and the users take seconds to arrive. Meanwhile etcd would accept a
-//! guest's write as that of `--migrate-from-user`. So the member asks etcd before it serves a guest. Calls that a lagging member
-//! of etcd would serve need no request: the follower copies no later change before it has copied the users.
+//! guest's write with the rights of `--migrate-from-user`. So the member asks etcd before it serves a guest. Calls that a lagging
+//! etcd member would serve skip this: the migration copies no later change before it has copied the users.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -50,8 +50,8 @@ pub(in crate::api::v3) fn revoke<N: Leader>(
     });
 }
 
-/// The seconds that a lease has left. `here` is its TTL in this cluster. A lease that clients may still renew at etcd has at
-/// least its TTL at etcd, or one second if etcd does not respond.
+/// The seconds that a lease has left, given its TTL in this cluster (`here`). `None` if it does not exist here. A lease that
+/// clients may still renew at etcd has at least its TTL at etcd, or one second if etcd does not respond.
 pub(in crate::api::v3) async fn remaining<N: Tasks>(
     node: &N,
     id: LeaseId,
@@ -113,7 +113,7 @@ pub(super) async fn examine<N: Leader>(
     Ok(())
 }
 
-/// Lets migrated leases expire in this cluster, unless etcd still responds and can renew them. Returns their number.
+/// Lets migrated leases expire in this cluster, and returns their number. Fails if etcd still responds and could renew them.
 pub(super) async fn release<N: Log>(node: &Rc<N>) -> Result<i64, Status> {
     if node.published().view.hold().is_none() {
         return Err(refused(match node.state().migration.is_on() {

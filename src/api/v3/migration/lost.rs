@@ -1,4 +1,4 @@
-//! `urdctl migrate finish --source-lost`: lets this cluster take writes without the one that it follows.
+//! `urdctl migrate finish --source-lost`: lets this cluster take writes although the cluster that it follows is unreachable.
 //!
 //! Clients may have seen revisions of the source that were not copied. One entry ends the migration, raises the revision beyond
 //! them, and compacts. So each watch and each read at a former revision fails, and its client reads the keys again.
@@ -35,7 +35,7 @@ pub(super) async fn finish<N: Log>(
         node.state().migration.wait_for(|progress| progress.phase.is_none()).await;
         tracing::warn!(revision, raised, "the source is declared lost: this cluster takes writes");
     }
-    // Find the leases whose TTL is unknown: a TTL is copied up to a second after the lease's first key.
+    // Find the leases that still have the placeholder `LEASE_TTL_MAX`: a TTL is copied up to a second after its first key.
     let mut endless_leases = Vec::new();
     node.published().view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
         endless_leases.extend((lease.ttl == LEASE_TTL_MAX).then_some(id.0));

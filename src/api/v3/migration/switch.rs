@@ -3,7 +3,7 @@
 //! 1. Run the checks of `--dry-run`. If one fails, nothing changes.
 //! 2. Raise [`alarms`] at etcd, which rejects all writes from then on.
 //! 3. Set the phase [`Phase::Switching`]: members do not forward writes any more.
-//! 4. Wait until the follower has copied the last revision, and leases, users and compactions once more
+//! 4. Wait until this cluster has copied the last revision, and leases, users and compactions once more
 //!    ([`Progress::is_settled`](crate::migrate::Progress::is_settled)).
 //! 5. Compare `HashKV` at the last revision on both sides. If that takes longer than [`HASH_PAUSE_MAX`], it is done
 //!    after step 6: the checks have found the data equal, and both sides keep that revision.
@@ -120,7 +120,7 @@ pub(super) async fn finish<N: Log + Upkeep>(
     }
 }
 
-/// Compares `HashKV` here and at etcd once the migration has ended. `revision` is the last one that was copied from etcd.
+/// Compares `HashKV` here and at etcd, at the last copied `revision`. Returns the hash (0 on failure), and the verdict.
 async fn compare_after<N: Upkeep>(node: &Rc<N>, client: &Client, revision: i64) -> (u32, Check) {
     let (hash, passed, text) = match compare(node, client, revision).await {
         Ok(hash) => (hash, true, format!("{hash} at revision {revision}")),
@@ -240,7 +240,7 @@ async fn compare<N: Upkeep>(node: &Rc<N>, client: &Client, revision: i64) -> Res
         {
             return Ok(own.hash);
         }
-        // Retry `HashKV` with 0, meaning the newest revision: etcd's releases differ in how they hash a just compacted one.
+        // Also hash at revision 0, meaning the newest: etcd's releases differ in how they hash a just compacted revision.
         let newest = hashes(node, client, 0).await?;
         let is_at =
             |it: &HashKvResponse| it.header.as_ref().is_some_and(|it| it.revision == revision);
@@ -248,8 +248,7 @@ async fn compare<N: Upkeep>(node: &Rc<N>, client: &Client, revision: i64) -> Res
         if is_equal(&own, &etcd) {
             return Ok(own.hash);
         }
-        // Different hashes are an error, unless this cluster still lacks etcd's last compaction. It repeats each compaction about
-        // a second after etcd.
+        // Different hashes are an error, unless this cluster still lacks etcd's last compaction, which arrives a second late.
         if own.compact_revision == etcd.compact_revision || begun.elapsed() > COMPACTION_TIMEOUT {
             return Err(refused(&format!(
                 "the data differ at revision {revision}: HashKV is {} here and {} at etcd, and the compacted revisions are {} and {}",

@@ -53,7 +53,7 @@ fn read(
 }
 
 impl Hub {
-    /// A job that prefetches the events for the stream's next [`Hub::catch_up`]. `None` if there is nothing to read.
+    /// A job that prefetches events for the stream's next [`Hub::catch_up`]. `None` if no watcher lags, or the outbox is full.
     pub fn reader(&self, stream: usize) -> Option<impl FnOnce(&View) + Send + 'static> {
         let watching = &self.streams[stream];
         if watching.behind.is_empty() || self.is_full(stream) {

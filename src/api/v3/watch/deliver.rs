@@ -1,7 +1,7 @@
 //! How synced watchers get new events.
 //!
 //! The hub reads some revisions, encodes their events once for each group, and queues them for the group's watchers. There
-//! may be a million of these, so it stops after some, and the shard does other work before the next step. Watchers that
+//! may be a million watchers, so a step serves only some, and the shard does other work before the next step. Watchers that
 //! become synced meanwhile begin after these events.
 //!
 //! A revision with many changes is read in several steps, too. If the events are too large to be held, the watchers of the

@@ -25,7 +25,7 @@ pub(super) struct Events {
 }
 
 impl Events {
-    /// Appends an event, and returns its size in bytes. `None` if the events would have more than `bytes_max` with it.
+    /// Appends an event, and returns its size in bytes. `None`, and no change, if all events would then exceed `bytes_max`.
     pub(super) fn push(
         &mut self,
         view: &View,
@@ -103,12 +103,12 @@ impl EncodedEvents {
     }
 }
 
-/// A response with events. Responses to several watchers share long events.
+/// An encoded `WatchResponse`, in two parts, so that responses to several watchers can share long events.
 #[derive(Debug)]
 pub struct Outgoing {
-    /// The encoded `WatchResponse` without its field `events`.
+    /// The encoded `WatchResponse`. It includes the events only if they are shorter than `SHARED_BYTES_MIN`.
     pub head: Encoded,
-    /// The encoded field `events`, which follows `head`.
+    /// The shared, encoded field `events`, which is sent after `head`. Empty if the events were copied into `head`.
     pub events: Bytes,
 }
 

@@ -16,7 +16,7 @@ use super::events::Events;
 use super::few::Few;
 use super::range::{End, Options, Range};
 
-/// Identifies a watcher: the key of its stream, and its watch id in that stream.
+/// Identifies a watcher, not a cluster member: its stream's id in the hub, and its watch id in that stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Member {
     pub(super) stream: usize,

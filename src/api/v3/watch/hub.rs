@@ -8,8 +8,8 @@
 //! While authentication is enabled, each watcher belongs to a user. When users or roles change, the hub ends the
 //! watchers whose user may no longer read their range, before it reads new events.
 //!
-//! The hub does no I/O and reads no clock. `deliver` has the part that reads new events, and `catch_up` that for
-//! watchers that are behind. Neither encodes more than [`Sizes`] allows: `large` sends a larger revision in parts.
+//! The hub does no I/O and reads no clock. `deliver` reads new events for synced watchers, and `catch_up` reads older ones for
+//! lagging watchers. Neither encodes more than [`Sizes`] allows: `large` sends a larger revision in parts.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -42,7 +42,7 @@ const INTERVAL_WATCHERS: usize = 4096;
 pub struct Watched {
     pub streams: usize,
     pub watchers: usize,
-    /// Watchers that have not been sent the newest revision.
+    /// Number of lagging watchers, which catch up from the history.
     pub behind: usize,
     /// Events that are queued and not yet sent to clients.
     pub events_pending: usize,
@@ -160,7 +160,7 @@ impl Hub {
         self.streams.iter_mut().for_each(|(_, stream)| stream.wake());
     }
 
-    /// Takes the next queued responses of a watch stream, to be sent to its client.
+    /// Takes the next queued responses of a watch stream, to be sent to its client. `None` if its outbox is empty.
     pub fn pop(&mut self, stream: usize) -> Option<Output> {
         let (output, events) = self.streams[stream].outbox.take(self.header)?;
         self.events_sent += events as u64;
@@ -200,7 +200,7 @@ impl Hub {
         stream.push(&response);
     }
 
-    /// Creates a watcher for a user, or reports why the user may not watch.
+    /// Creates a watcher, and queues the `created` response. That is a cancellation if `user` is an error or the request invalid.
     pub fn create(
         &mut self,
         stream: usize,
@@ -248,7 +248,7 @@ impl Hub {
         self.place(Member { stream, id });
     }
 
-    /// The watch id and the user of a new watcher, or the reason why the request is invalid.
+    /// Validates a create request. Returns the new watcher's id and its user, if any. The error is the `cancel_reason`.
     fn check(
         &mut self,
         stream: usize,
@@ -306,7 +306,7 @@ impl Hub {
     }
 
     /// Sends periodic progress notifications to the watchers that asked for them and got no events in the interval. Begins at
-    /// stream number `from`. If it pauses for other work, returns the number at which to resume.
+    /// stream number `from`. Returns the number at which to resume after other work, or `None` after the last stream.
     pub fn interval(&mut self, from: usize) -> Option<usize> {
         let (last, _) = self.streams.iter().next_back()?;
         // While new events are still being queued for some watchers, report progress only up to the revision before them.

@@ -2,7 +2,7 @@
 //!
 //! A response is measured first, and then encoded in parts as the client takes them. Both happen in slices, each in its turn. A
 //! watcher that accepts fragments gets several responses, any other gets one. A slow client costs a position and a view, and one
-//! event while memory is plenty.
+//! encoded event unless there is memory pressure.
 
 mod send;
 
