@@ -1,4 +1,4 @@
-//! The writer.
+//! The write side of the storage engine: it changes keys and tables in memory, and publishes snapshots.
 
 use std::fmt;
 use std::ops::Deref;
@@ -135,7 +135,7 @@ impl Engine {
         self.set(key, None)
     }
 
-    /// Removes the records of the unversioned tables whose keys are in `from..end`.
+    /// Removes all records with keys in `from..end` from the unversioned tables.
     pub fn remove_range(&mut self, from: &[u8], end: &[u8]) {
         let keys: Vec<_> =
             self.cursor_in(from, end.to_vec()).map(|(key, _)| key.to_vec()).collect();

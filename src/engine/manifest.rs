@@ -11,7 +11,7 @@ use crate::output::Role;
 use crate::reader::Reader;
 use crate::run::Run;
 
-/// A manifest's first bytes. The tree files of earlier releases begin with them too, so those releases see a newer format.
+/// A manifest's first bytes. The tree files of 0.1.0 begin the same way, so 0.1.0 recognizes a manifest as a newer format.
 pub(crate) const MAGIC: [u8; 8] = *b"urd-tree";
 pub(crate) const FORMAT: u32 = 4;
 

@@ -15,7 +15,7 @@ use crate::engine::Engine;
 pub async fn open<D: Disk>(disk: &D) -> Result<Engine, Failure> {
     let io = Failure::of(disk, "open", CHECKPOINT_FILE);
     create_if_missing(disk, CHECKPOINT_FILE).await.map_err(&io)?;
-    // A killed process may have left a manifest whose rename is not durable. Sync before deleting the older manifest's files.
+    // A killed process may not have synced the rename of its last manifest. Sync before deleting the older manifest's files.
     disk.sync_directory().await.map_err(&io)?;
     let mut engine = read(disk).await?;
     if engine.plan.checkpoint == 0 {

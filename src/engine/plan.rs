@@ -20,18 +20,18 @@ pub(crate) struct Running {
     pub(crate) runs: Vec<Arc<Run>>,
     pub(crate) role: Role,
     pub(crate) is_canceled: Arc<AtomicBool>,
-    /// Whether the engine dropped its whole history and key index during this job. New files for either are then discarded.
+    /// Whether `Engine::clear_keys` was called during this job. History or key index files that the job writes are discarded.
     pub(crate) is_stale: bool,
 }
 
 /// The steps of a defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Defragmentation {
-    /// Defragmentation, step 1: write the data in memory to files. Ends with a checkpoint whose job number is above `after`.
+    /// Step 1: write the data in memory to files. Ends with the first checkpoint that began after job number `after`.
     Flush { after: u64 },
     /// Defragmentation, step 2: copy the kept data of the old files, those with numbers below `before`, to new files.
     Copy { before: u64 },
-    /// Defragmentation, step 3: delete the old files. Ends with a checkpoint whose job number is above `after`.
+    /// Step 3: delete the old files. Ends with the first checkpoint that began after job number `after`.
     Commit { after: u64 },
 }
 

@@ -84,7 +84,7 @@ impl Reader {
 
 /// Reads of the versioned keys. A parameter `until` must not be before the compacted revision.
 impl Reader {
-    /// The newest change of `key` up to `until`. A deletion up to the compacted revision may be missing.
+    /// The newest change of `key` up to `until`. `None` if there is none, or if it was a deletion that has been compacted away.
     #[inline]
     pub fn find(&self, key: &[u8], until: ChangeId) -> Option<Entry<'_>> {
         self.keys.load_filters(key);
@@ -110,7 +110,7 @@ impl Reader {
         })
     }
 
-    /// The number of keys that are live now, from `from` on and before `to`.
+    /// The number of keys in `from..to` that exist now. A `to` of `None` means no upper bound.
     pub fn count(&self, from: &[u8], to: Option<&[u8]>) -> u64 {
         self.keys.count(from, to)
     }
@@ -159,7 +159,7 @@ impl Reader {
         self.history.kept
     }
 
-    /// The revision up to which compactions have removed changes.
+    /// The revision up to which compactions have removed changes. `None` before the first compaction.
     pub fn compacted(&self) -> Option<u64> {
         self.history.compacted_before.checked_sub(1)
     }

@@ -26,7 +26,7 @@ pub type Replacements = BTreeMap<ChangeId, Vec<u8>>;
 #[derive(Clone)]
 pub struct Salvage {
     data: Arc<Reader>,
-    /// The first file that could not be opened.
+    /// The error of the first history or table file that could not be opened. `None` if all of them were opened.
     lost: Option<Box<Damage>>,
 }
 

@@ -25,7 +25,7 @@ const LOAD_BYTES: u64 = 96 << 20;
 pub struct Wanted {
     /// A checkpoint is due.
     pub checkpoint: bool,
-    /// The revision up to which a compaction job may remove superseded changes.
+    /// The revision up to which a compaction job may remove superseded changes. `None` allows no compaction.
     pub compacted: Option<u64>,
     /// Whether merges of runs and rewrites of history segments may begin. Both need free disk space.
     pub merges: bool,
@@ -79,7 +79,7 @@ impl Reader {
         if role == Role::Keys { self.history.kept } else { self.tables.live }
     }
 
-    /// The positions of an index's oldest runs on disk, if merging them would free about a third of their size or more.
+    /// The positions of an index's oldest run files that are worth merging. `None` if that frees less than about a third of them.
     fn with_garbage(&self, role: Role) -> Option<std::ops::Range<usize>> {
         let (index, folded) = self.index(role);
         let files = &index.runs[..index.files()];
@@ -181,7 +181,7 @@ impl Engine {
         plan.begin(Kind::Checkpoint, Work::Checkpoint { outputs, manifest, name, obsolete })
     }
 
-    /// Whether a defragmentation has to copy this file.
+    /// Whether a defragmentation is copying files now, and `blob` is one of the old files that it may have to copy.
     fn is_defragmented(&self, blob: &Blob) -> bool {
         let Some(Defragmentation::Copy { before }) = self.plan.defragmentation else {
             return false;
@@ -341,7 +341,7 @@ impl Engine {
         !self.plan.running.is_empty()
     }
 
-    /// Cancels the running jobs for which `is_canceled` holds. They end with [`Failure::Canceled`] unless nearly done.
+    /// Cancels the running jobs that `is_canceled` selects. Those that still have data to write end with [`Failure::Canceled`].
     pub fn cancel(&self, is_canceled: impl Fn(Kind) -> bool) {
         let jobs = self.plan.running.iter().filter(|job| is_canceled(job.kind));
         jobs.for_each(|job| job.is_canceled.store(true, Relaxed));

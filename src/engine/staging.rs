@@ -1,4 +1,4 @@
-//! Builds other data beside those of a directory, and then puts them in their place in one step.
+//! Builds a new store beside the current one, in the same directory, and then replaces the current one atomically.
 //!
 //! The new files have numbers of another *generation*, so they can be written while an engine uses the directory. Their manifest
 //! has another name until [`Incoming::install`]. [`open`](crate::open()) deletes what a crash leaves. Only one staging may use a
@@ -34,7 +34,7 @@ impl<D: Disk> Staging<D> {
         Ok(Self { disk, first: ((newest >> GENERATION_SHIFT) + 1) << GENERATION_SHIFT })
     }
 
-    /// Stages a new store: `fill` puts its data into an empty engine, whose files are then made durable by a checkpoint.
+    /// Stages a new store: `fill` puts the data into an empty engine, and a checkpoint then makes them durable.
     async fn fill(
         &self,
         fill: impl AsyncFnOnce(Engine) -> Result<Engine, Failure>,

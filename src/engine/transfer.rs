@@ -124,7 +124,7 @@ impl Export {
 /// Receives the chunks of an [`Export`].
 pub struct Import<D: Disk> {
     staging: Staging<D>,
-    /// The file to which received snapshot chunks are being written, and its name.
+    /// The data file that received chunks are written to, and its name. `None` before the first data file and after the last.
     file: Option<(D::File, String)>,
     /// File kind, file number and end offset of the last received snapshot chunk, to check that the next chunk follows it.
     last: Option<(u32, u64, u64)>,

@@ -33,7 +33,7 @@ pub enum Level {
     Plenty,
     /// At least half of the memory budget for requests and responses is used.
     Short,
-    /// Three quarters of the budget are used. The rest is only for large reads whose clients keep reading.
+    /// Three quarters of the memory budget are used. The last quarter is kept for large reads of clients that keep reading.
     Scarce,
 }
 
@@ -89,9 +89,8 @@ impl Memory {
         }
     }
 
-    /// Whether large reads must pause until clients have read responses: the budget is used up, and at least a quarter of it can
-    /// be freed before any call ends. Without the second condition, reads could wait forever for memory that they hold
-    /// themselves.
+    /// Whether large reads must pause: the budget is used up, and at least a quarter of it can be freed before any call ends.
+    /// Without the second condition, reads could wait forever for memory that they hold themselves.
     pub fn is_exhausted(&self) -> bool {
         let (used, budget) = (self.used(), self.budget());
         used >= budget && used.saturating_sub(self.in_calls.load(Relaxed)) >= budget / 4

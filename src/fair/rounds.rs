@@ -9,7 +9,7 @@ use std::sync::Arc;
 pub struct Share {
     /// The name of the etcd user who sent the request. `None` while authentication is disabled.
     pub user: Option<Arc<str>>,
-    /// The number of the connection on its shard. 0 for work without one.
+    /// The id of the client's connection, unique within its shard. 0 for work that has no connection.
     pub connection: u64,
 }
 

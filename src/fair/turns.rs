@@ -102,7 +102,7 @@ impl Turns {
         bytes
     }
 
-    /// Wakes the task whose turn it is. False if none waits, or if there is no memory for its response.
+    /// Gives a turn to the next waiting large read. False if none waits, or if the memory budget is exhausted.
     pub fn grant(&self) -> bool {
         while !self.memory.is_exhausted() {
             let next = self.waiting.borrow_mut().pop();

@@ -15,7 +15,7 @@ use tracing_subscriber::layer::Context;
 use super::options::Format;
 use super::writer::LogQueue;
 
-/// Returns the line that reports `lost` missing lines.
+/// Formats the notice that `lost` log lines are missing. `error` is the write error, or `None` if the outputs were too slow.
 pub(super) fn of_lost_lines(format: Format, lost: u64, error: Option<&io::Error>) -> String {
     let mut fields = Fields::new(format);
     fields.message = match error {

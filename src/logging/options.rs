@@ -99,9 +99,9 @@ impl From<&str> for Output {
 pub struct Rotation {
     /// A file is rotated before it exceeds this size. A longer line gets its own file.
     pub file_bytes_max: u64,
-    /// Rotated files older than this are removed.
+    /// Rotated files older than this are removed. `None` means no age limit.
     pub age_max: Option<Duration>,
-    /// The oldest rotated files are removed if there are more than this.
+    /// The oldest rotated files are removed if there are more than this. `None` means no limit.
     pub old_files_max: Option<usize>,
     /// Whether the names of rotated files have local times instead of UTC.
     pub is_local_time: bool,

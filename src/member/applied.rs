@@ -19,7 +19,7 @@ pub struct Applied {
     pub(super) has_member_changes: bool,
     /// Proposals that were lost with their leader, and may be proposed again.
     pub(super) not_applied: Vec<Proposal>,
-    /// Proposals whose outcome this member will never know.
+    /// Proposals that may or may not have been applied: this member will never learn their outcome.
     pub(super) lost: Vec<UnknownOutcome<Proposal>>,
     /// Linearizable reads and lease requests that can be served, because their read index is applied.
     pub(super) readable: Vec<Reader>,
@@ -38,7 +38,7 @@ impl Applied {
         &self.leases
     }
 
-    /// The encoded requests of this member's first proposal that the pass has applied. Membership changes do not count.
+    /// The encoded requests of the pass's first applied proposal of this member, if any. Membership changes do not count.
     #[must_use]
     pub fn first_entry(&self) -> Option<&Bytes> {
         self.outcomes.iter().find_map(|(proposal, _)| Some(&proposal.origin.as_ref()?.entry))

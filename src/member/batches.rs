@@ -114,8 +114,8 @@ impl<W, R> Batches<W, R> {
         self.open_reads.push(read);
     }
 
-    /// Takes the next read index request or batch of writes for the log shard. Batches in flight are limited, so call it again
-    /// after [`Batches::settle_writes`].
+    /// Takes the next read index request or batch of writes for the log shard. `None` if nothing waits, or if too many batches
+    /// are in flight: call it again after [`Batches::settle_writes`].
     pub fn next_request(&mut self, now: Instant) -> Option<ShardRequest> {
         if !self.open_reads.is_empty() {
             let key = self.sent_reads.insert((now, std::mem::take(&mut self.open_reads)));
@@ -127,7 +127,7 @@ impl<W, R> Batches<W, R> {
         Some(ShardRequest::Propose { key, since, batch })
     }
 
-    /// Removes a batch whose outcome has arrived. Returns the waiter of each write, or `None` for a write that has timed out.
+    /// Removes the sent batch `key` once its outcome has arrived. Returns each write's waiter, or `None` if it has timed out.
     pub fn settle_writes(&mut self, key: Key) -> Vec<Option<W>> {
         let Sent { bytes, waiters, .. } = self.sent.remove(key);
         (self.writes, self.bytes) = (self.writes - waiters.len(), self.bytes - bytes);

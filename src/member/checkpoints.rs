@@ -21,7 +21,7 @@ const OBSOLETE_BYTES: u64 = 1 << 20;
 const OBSOLETE_INTERVAL: Duration = Duration::from_secs(5);
 /// Proposals are throttled when the changes in memory exceed this multiple of the size that triggers a checkpoint.
 const CHECKPOINTS_IN_MEMORY: f64 = 2.5;
-/// Proposals are throttled when the LSM engine has more sorted runs than this, so that merges can catch up.
+/// Proposals are throttled when an index of the engine has more runs on disk than this, so that merges can catch up.
 const RUNS: f64 = 32.0;
 /// The longest pause between throttled proposals, reached when unwritten changes or sorted runs are at twice their limit.
 const PAUSE: Duration = Duration::from_millis(200);

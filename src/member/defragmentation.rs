@@ -27,7 +27,7 @@ impl Requests {
         self.asked.fetch_add(1, SeqCst) + 1
     }
 
-    /// The outcome of request `number`: whether the defragmentation was completed; `None` while it is not over.
+    /// The outcome of defragmentation request `number`: true if it succeeded, false if the disk was full, `None` until it ends.
     pub fn outcome(&self, number: u64) -> Option<bool> {
         (self.done.load(SeqCst) >= number).then(|| self.failed.load(SeqCst) < number)
     }
@@ -51,7 +51,7 @@ pub(super) struct Defragmentation {
     requests: Arc<Requests>,
     /// When the running defragmentation began, and the number of the newest request that it serves.
     running: Option<(Instant, u64)>,
-    /// A finished defragmentation whose clients still wait: its newest request's sequence number, and whether it succeeded.
+    /// A defragmentation that has ended and is not reported yet: (number of the newest request that it served, success).
     ended: Option<(u64, bool)>,
 }
 

@@ -37,7 +37,7 @@ pub(super) struct DiskSpace {
     repeat_at: Option<Instant>,
     /// The last checkpoint found no space.
     is_checkpoint_full: bool,
-    /// The term in which this member transferred leadership because its log had no space.
+    /// The term in which this member began to transfer leadership because its log had no space. Cleared once there is space.
     left_in: Option<Term>,
 }
 

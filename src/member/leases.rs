@@ -40,7 +40,7 @@ struct PeerCall {
 /// The lessor, and the lease requests that wait for a response from it or from the leader.
 pub(super) struct Leases {
     pub(super) lessor: Lessor<Client>,
-    /// The term in which the lessor began to lead.
+    /// The raft term in which this member, as the leader, last started its lessor.
     term: Term,
     calls: Slab<PeerCall>,
     /// Pending calls that forward lease requests to the leader. Each has the originating shard, and that shard's request ids.
@@ -154,7 +154,7 @@ impl Leases {
         }
     }
 
-    /// Sends the lessor's finished responses to the shards and peers whose lease requests wait for them.
+    /// Sends the lessor's finished responses to the shards and peers that made the lease requests.
     pub(super) fn respond(&mut self, world: &impl World) {
         let renewed = self.lessor.take_renewed();
         if renewed > 0 {
@@ -181,7 +181,7 @@ impl Leases {
         }
     }
 
-    /// Passes the leader's responses to forwarded lease requests on to their shard. Without `responses`, the requests fail.
+    /// Passes the leader's responses to the forwarded lease call `number` on to its shard. If any is missing, all requests fail.
     pub(super) fn end_forwarded(
         &mut self,
         world: &impl World,

@@ -168,7 +168,7 @@ impl<W: World> Member<W> {
         Ok(member)
     }
 
-    /// Records an event. The next pass acts on it.
+    /// Delivers an event. Requests of shards and messages of peers are mostly just queued, so run a pass afterwards.
     ///
     /// # Errors
     /// The member has to end.
@@ -305,9 +305,9 @@ impl<W: World> Member<W> {
         self.membership.is_removed()
     }
 
-    /// Advances the member's shutdown after a pass, and returns how the member ended once it is complete. A removed member waits
-    /// until its peers know of the removal. If a signal ends that wait, the result is [`End::Stopped`] instead of `End::Removed`,
-    /// since the peers may still need this member's data.
+    /// Advances the member's shutdown after a pass. Returns `None` until it is complete. A removed member waits until its peers
+    /// know of the removal. If a signal ends that wait, the result is [`End::Stopped`] instead of `End::Removed`, since the peers
+    /// may still need this member's data.
     pub fn stop(&mut self, is_signalled: bool) -> Option<End> {
         if self.stopping.drained < self.settings.shards {
             return None;

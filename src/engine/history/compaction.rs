@@ -14,7 +14,7 @@ use crate::cpu::give_way;
 
 /// A compaction job ends after about this many changes, at the end of a revision, so that it does not delay checkpoints long.
 const CHANGES_MAX: usize = if cfg!(test) { 40 } else { 1 << 19 };
-/// Prefetch distance, in versions, of the loop that marks replaced versions as dead.
+/// While old key versions are marked as dead, the one that is this many further on is prefetched into the CPU's cache.
 const SLOTS_AHEAD: usize = 8;
 /// Number of changes after which a compaction yields the CPU.
 const STEP: usize = 4096;

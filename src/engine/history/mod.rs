@@ -216,7 +216,7 @@ impl History {
         self.get(self.segment_of(id)).inspect(|(records, _, last)| records.load_slot(id, *last));
     }
 
-    /// The segment and the index of the first record that is not before `id`. The index may be the segment's end.
+    /// Finds the first record at or after `id`: (segment number, index in the segment). The index may be the segment's end.
     #[inline]
     fn locate(&self, id: ChangeId) -> Checked<(usize, usize)> {
         let number = self.segment_of(id);
@@ -255,7 +255,7 @@ pub struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
-    /// Skips compacted records, and returns the records of the segment that has the next change.
+    /// Skips compacted records, and returns the records of the segment that has the next change. `None` at the history's end.
     #[inline]
     fn find(&mut self) -> Option<Records<'a>> {
         loop {
@@ -270,7 +270,7 @@ impl<'a> Changes<'a> {
         }
     }
 
-    /// The id of the next change, without reading its record.
+    /// The id of the next change, without reading its record. `None` at the end of the history.
     #[inline]
     pub fn peek(&mut self) -> Option<ChangeId> {
         self.find().map(|records| insist(records.id(self.index)))

@@ -4,8 +4,7 @@ use super::{Changes, History};
 use crate::change::ChangeId;
 use crate::damage::insist;
 
-/// Number of overwritten or deleted key versions whose lookups in the history are batched, so that their CPU cache misses
-/// overlap.
+/// Number of old key versions that are looked up in the history together, so that their CPU cache misses overlap.
 const BATCH: usize = 32;
 /// Bytes that reading a change takes from the caller's budget, in addition to the length of its value.
 const CHANGE_BYTES: usize = 128;

@@ -123,7 +123,7 @@ impl<'a> Records<'a> {
         Ok(begin as usize..self.slot(index)?[2] as usize)
     }
 
-    /// A change and its record, whose checksum is verified.
+    /// Verifies the checksum of record `index`, and returns the decoded change and the record's bytes.
     #[inline]
     pub(crate) fn read(&self, index: usize) -> Checked<(Change<'a>, &'a [u8])> {
         let (id, range) = (self.id(index)?, self.range(index)?);
@@ -132,7 +132,7 @@ impl<'a> Records<'a> {
         change.ok_or_else(|| self.damage(range.start, "the checksum of the record is wrong"))
     }
 
-    /// Reads and verifies a record, and requests the following ones from the disk.
+    /// Returns record `index` as (decoded change, verified bytes), and starts read-ahead of the following records.
     #[inline]
     pub(crate) fn read_next(&self, index: usize) -> Checked<(Change<'a>, &'a [u8])> {
         if let Some(file) = self.file {
@@ -159,7 +159,7 @@ impl<'a> Records<'a> {
         load_ahead(slots.as_flattened(), 2);
     }
 
-    /// The average number of records per revision.
+    /// The segment's average number of records per revision. `last` is the id of its last change.
     #[inline]
     fn density(&self, last: ChangeId) -> f64 {
         self.len() as f64 / (last.revision - self.base + 1) as f64

@@ -1,4 +1,4 @@
-//! Counts the live keys of a range at any change, as the sum of the weights in all runs.
+//! Counts the live keys of a range as of any change: the creations minus the deletions in all index runs.
 
 use super::Index;
 use crate::change::ChangeId;
@@ -48,7 +48,7 @@ impl Index {
         count.expect("invariant: the budget is unbounded")
     }
 
-    /// The last key `k` of `run` for which the range `from..k` has no live key in the whole index.
+    /// The last key `k` of `run` for which `from..k` has no live key in the whole index. `None` if `run` has no such key.
     pub(super) fn last_dead<'a>(&self, run: &'a Run, from: &[u8]) -> Option<&'a [u8]> {
         let last = run.last_where(|node| {
             let (mut low, mut high) = (0, node.len());

@@ -13,7 +13,7 @@ use crate::run::{Entry, Residence, Run, descend, newest_entries};
 /// The newest index entries of some keys, looked up in advance. A later write of such a key searches only the changes since then.
 pub struct Found {
     pub(super) lineage: Arc<()>,
-    /// The first revision whose changes these cached look-up results may lack. From it on, the index must still be searched.
+    /// These cached look-ups may lack the changes from this revision on, so the index must still be searched for those.
     pub(super) since: u64,
     hashes: Vec<Hash>,
     keys: Vec<Key>,

@@ -83,7 +83,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// The key that [`Iterator::next`] returns next.
+    /// The key that the next call of `next` yields. `None` after the last key.
     #[inline]
     pub fn peek(&self) -> Option<&'a [u8]> {
         self.order.last().map(|(key, _)| *key)

@@ -84,7 +84,7 @@ impl Index {
         self.pending().before(key, id)
     }
 
-    /// The newest index entry of `key` at or before the change `until`, and the key's position in the write buffer.
+    /// Returns (the newest entry of `key` at or before the change `until`, if any; the key's position in the write buffer).
     #[inline]
     pub(crate) fn find(&self, key: &[u8], until: ChangeId) -> (Option<Entry<'_>>, usize) {
         let (pending, position) = (self.pending(), self.position_of(key, until));

@@ -22,8 +22,8 @@ const STEP_BYTES_MIN: usize = if cfg!(test) { 64 } else { 1024 };
 /// Minimum number of sorted runs of the index that are merged into one.
 const FAN_IN: usize = 4;
 
-/// How many of the newest runs to merge, given all sizes, oldest first: the most for which the oldest merged run has at most 3/8
-/// of the others' total size, or 0 if fewer than `FAN_IN`. So the output is about four times as large as that run, or more.
+/// How many of the newest runs to merge, or 0. `sizes` lists the oldest run first. Takes as many runs as possible, at least
+/// `FAN_IN`, such that the oldest has at most 3/8 of the others' total size. So a merge about quadruples a run's size.
 pub(crate) fn tier(sizes: impl DoubleEndedIterator<Item = u64>) -> usize {
     let (mut newer, mut most) = (0, 0);
     for (before, size) in sizes.rev().enumerate() {

@@ -75,7 +75,7 @@ impl<'a> RunCursor<'a> {
         }
     }
 
-    /// Moves on to the first entry that is not before `(key, id)`. Only entries of `key` may be in between.
+    /// Skips the entries of `key` that are newer than the change `id`. The cursor must be at an entry of `key`.
     #[inline]
     pub(crate) fn advance(&mut self, key: &[u8], id: ChangeId) {
         for _ in 0..STEPS_BEFORE_SEEK {
@@ -101,7 +101,7 @@ impl<'a> RunCursor<'a> {
 }
 
 impl Run {
-    /// The newest entry of `key` up to `until`.
+    /// This run's newest entry of `key` at or before the change `until`. `None` if the run has no such entry.
     #[inline]
     pub(crate) fn find(&self, key: &[u8], until: ChangeId) -> Option<Entry<'_>> {
         let mut cursor = RunCursor::new(self);

@@ -27,7 +27,7 @@ struct Scan<'a> {
     offset: usize,
     next: usize,
     index: usize,
-    /// This input run's next index entry to merge, decoded and as encoded bytes.
+    /// This input run's next index entry to merge, decoded and as encoded bytes. `None` at the end of the run.
     cell: Option<(Entry<'a>, &'a [u8])>,
 }
 
@@ -131,7 +131,7 @@ impl<'a> Order<'a> {
         }
     }
 
-    /// Returns the next entry in merge order with its encoded bytes, and advances the scan that had it.
+    /// Takes the next entry in merge order from its input run: (entry, its encoded bytes). `None` once all inputs are read.
     #[inline(always)]
     fn take(&mut self, scans: &mut [Scan<'a>]) -> Checked<Option<(Entry<'a>, &'a [u8])>> {
         let Some((_, number)) = self.0.pop() else { return Ok(None) };

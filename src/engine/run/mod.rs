@@ -182,7 +182,7 @@ impl Run {
         if !node.is_branch() {
             return accepted.next().map(|index| node.entry(index));
         }
-        // Try the children from right to left: one whose separator key is below the search bound may have no entry below it.
+        // Try the children from right to left: a child's separator key may be below the search bound, but none of its entries.
         accepted.find_map(|index| self.last_below(Child::of(&node, index).offset as usize, count))
     }
 }

@@ -162,8 +162,8 @@ impl<'a> Node<'a> {
         load_ahead(self.cells.get(offset..).unwrap_or_default(), 4);
     }
 
-    /// Narrows a search to the positions whose keys match `key` in the two bytes after the node's common prefix. Assumes that
-    /// `key` has that prefix. Returns all positions if the node's slots store no key bytes.
+    /// Narrows a search to the positions of the keys that match `key` in the two bytes after the node's common prefix. Assumes
+    /// that `key` has that prefix. Returns all positions if the node's slots store no key bytes.
     #[inline(always)]
     fn with_head_of(&self, key: &[u8]) -> Range<usize> {
         if self.flags & IS_WIDE != 0 {

@@ -40,7 +40,7 @@ pub enum Residence {
 pub(crate) struct Descent<'r, 'k> {
     pub(crate) key: &'k [u8],
     pub(crate) hash: Hash,
-    /// The index runs, oldest first, up to the newest whose Bloom filter matches the key. That newest run is searched first.
+    /// The index runs, oldest first, up to the newest one that may have the key by its Bloom filter. That one is searched first.
     runs: &'r [Arc<Run>],
     offset: usize,
     height: u64,
@@ -91,7 +91,7 @@ impl<'r> Descent<'r, '_> {
         Node::parse(None, leaf.get(..Node::length(leaf))?)
     }
 
-    /// The newest index entry of the looked-up key. `copy` has the pages of the key's leaf, if they were read with `O_DIRECT`.
+    /// The looked-up key's newest index entry, if it has one. `copy` has the pages of its leaf, if `O_DIRECT` has read them.
     #[inline]
     fn entry<'c>(&self, copy: Option<&'c [u8]>) -> Option<Entry<'c>>
     where
@@ -110,7 +110,7 @@ impl<'r> Descent<'r, '_> {
     }
 }
 
-/// Finds the B-tree leaf of each key. `runs` is ordered from the oldest to the newest.
+/// For each key, finds its B-tree leaf in the newest run that may have the key. `runs` lists the oldest run first.
 pub(crate) fn descend<'r, 'k>(
     runs: &'r [Arc<Run>],
     keys: impl Iterator<Item = &'k [u8]>,

@@ -1,4 +1,4 @@
-//! Adds up the weights of a range of keys, up to a change.
+//! Counts the creations minus the deletions of keys in a range of one index run, up to a change.
 //!
 //! A branch has the sum below each cell, and the revisions of the entries that make it up. So only those subtrees are read in
 //! which the range ends, or which have creations or deletions from both before and after the change.

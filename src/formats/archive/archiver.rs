@@ -82,7 +82,7 @@ impl Archiver {
             let mut ending = None;
             loop {
                 ending = ending.or(queue.records.is_ending().then(Instant::now));
-                // Get the view first: the entries taken from the queue afterwards then reach the view's applied index.
+                // Get the view before emptying the queue, so that no entry up to the view's applied index is left in it.
                 let ((view, leads), time) = (state(), Time::now());
                 let (seen, records) = (Seen { view, leads, time }, queue.take());
                 let (is_busy, begun) = (!records.is_empty(), Instant::now());
@@ -128,7 +128,7 @@ impl Work {
         let Some(mut writer) = self.open(writer) else { return };
         loop {
             let is_ending = self.queue.records.is_ending();
-            // Get the view first: the entries taken from the queue afterwards then reach the view's applied index.
+            // Get the view before emptying the queue, so that no entry up to the view's applied index is left in it.
             let view = (self.view)();
             let time = Time::now();
             let records = self.queue.take();

@@ -187,7 +187,7 @@ fn list(spans: &[(impl Display, impl Display)]) -> String {
 pub struct Catalogue(Vec<Piece>);
 
 impl Catalogue {
-    /// Lists the archive files in `directory`. Files whose names do not have the archive's format are ignored.
+    /// Lists the archive files in `directory`. Files with other names are ignored.
     pub fn read(directory: &Path) -> io::Result<Self> {
         let mut pieces = Vec::new();
         for entry in fs::read_dir(directory)? {
@@ -285,8 +285,8 @@ impl Catalogue {
         }
     }
 
-    /// The newest timeline (branch of history) whose range of revisions includes `revision`, even if some of its files are
-    /// missing. An older timeline cannot replace it, because it has other data at that revision.
+    /// The newest timeline (branch of history) that spans `revision`, even if some of its files are missing: older timelines have
+    /// other data at that revision. `None` if no timeline spans it.
     fn timeline_of(&self, revision: Revision) -> Option<u64> {
         let mut timelines = self.0.chunk_by(|one, other| one.timeline == other.timeline);
         let found = timelines.rfind(|pieces| {

@@ -30,14 +30,14 @@ impl Window {
             && !self.begins_after(end)
     }
 
-    /// Whether `moment` is before the first revision or the first time whose changes are to be listed.
+    /// Whether `moment` is before the start of this window's range of revisions, or of its range of times.
     pub fn begins_after(&self, moment: Moment) -> bool {
         moment.revision < *self.revisions.start() || moment.time < *self.times.start()
     }
 }
 
-/// Replays `span`, a gapless range of the archive, and calls `each` for every key change in `window` until it returns `Break`.
-/// `scratch` is an empty directory with space for the restored store.
+/// Replays `span`, a gapless range of the archive, and calls `each` for every key change in `window`. If `each` returns `Break`,
+/// stops and returns that value. `scratch` is an empty directory with space for the restored store.
 pub async fn for_each_change<D: Disk, B>(
     (archive, span): (&Source, &Span),
     window: &Window,

@@ -113,7 +113,7 @@ pub(super) struct LogWriter {
 }
 
 impl LogWriter {
-    /// Begins a log file of the archive, whose first raft entry will have the index `first`.
+    /// Begins a log file of the archive. `first` is the index of its first raft entry.
     pub(super) fn begin(
         directory: &Path,
         owner: Owner,

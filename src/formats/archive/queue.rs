@@ -42,7 +42,7 @@ impl Needed {
 }
 
 impl Queue {
-    /// Index of the first entry that the raft log must keep for the archiver, so that a crash leaves no gap in the archive.
+    /// The first entry that the raft log must keep, so that a crash leaves no gap in the archive. `None` if it need keep none.
     pub fn needed(&self) -> Option<Index> {
         self.needed.get()
     }

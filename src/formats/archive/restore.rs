@@ -153,7 +153,7 @@ impl<D: Disk> Restored<D> {
         Ok(true)
     }
 
-    /// Replays an archived entry's requests until the restored store has revision `until`. Returns whether it has.
+    /// Replays an archived entry's requests, but stops at revision `until`. Returns true if that revision is reached.
     fn apply(&mut self, record: &Record, until: Revision) -> Result<bool, String> {
         let Record { moment, term, batch } = record;
         let index = moment.index;

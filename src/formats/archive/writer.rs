@@ -38,7 +38,7 @@ pub(super) struct Writer {
     timeline: u64,
     /// The next entry that the archive needs. `None` if it needs a new base snapshot first.
     next: Option<Index>,
-    /// The last entry that was appended to the archive.
+    /// Index, revision, time and term of the last raft entry that was added to the archive.
     last: (Moment, Term),
     /// Whether a complete base snapshot and the logs after it have all entries before [`Writer::next`].
     has_base: bool,
@@ -195,8 +195,8 @@ impl Writer {
         }
     }
 
-    /// Checks an entry whose index is already archived. If its term or revision contradicts the last archived entry, begins a new
-    /// timeline (branch of history).
+    /// Checks an entry at an index that is already archived. If its term or revision contradicts the last archived entry, begins
+    /// a new timeline (branch of history).
     fn compare(&mut self, record: &Record) {
         let (last, term) = self.last;
         let Moment { index, revision, .. } = record.moment;
@@ -271,7 +271,7 @@ impl Writer {
         }
     }
 
-    /// Writes the next chunks of the base snapshot in progress. False if there is none.
+    /// Writes the next chunks of the base snapshot in progress. Returns false once no base snapshot is in progress.
     pub(super) fn write_base(&mut self, now: Instant) -> bool {
         for _ in 0..CHUNKS_PER_STEP {
             let Some((mut export, mut base)) = self.base.take() else { return false };

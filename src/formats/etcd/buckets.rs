@@ -47,7 +47,7 @@ pub mod auth {
 
 /// Keys in the bucket `cluster`.
 pub mod cluster {
-    /// Key of the cluster version, whose value is like `3.6.0`.
+    /// Key under which etcd stores the cluster version, such as `3.6.0`.
     pub const VERSION: &[u8] = b"clusterVersion";
 }
 
@@ -72,7 +72,7 @@ pub fn refused(bucket: &'static str, key: &[u8], reason: impl ToString) -> Error
     Error::Record { bucket, key: hex(key), reason: reason.to_string() }
 }
 
-/// Decodes a big-endian number.
+/// Decodes a big-endian `u64`. `None` unless `value` has exactly 8 bytes.
 pub fn number(value: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(value.try_into().ok()?))
 }

@@ -62,7 +62,7 @@ pub struct Plan {
     changes: Measure,
     /// The snapshot's buckets, sorted by name.
     buckets: Vec<Measured>,
-    /// Position in `buckets` of the next bbolt bucket whose leaf pages are measured, to get the snapshot's length.
+    /// Position in `buckets` of the first bbolt bucket for which the sizes of the leaf pages are not all computed yet.
     next_bucket: usize,
     /// The key in `next_bucket` at which the computation of leaf sizes continues.
     next_key: Vec<u8>,

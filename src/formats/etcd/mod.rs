@@ -82,7 +82,7 @@ pub struct Unreadable {
     pub source: io::Error,
 }
 
-/// The files in a directory whose names satisfy `is_wanted`, sorted.
+/// The sorted paths of the files in `directory` with a name that `is_wanted` accepts.
 fn files(directory: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>, Unreadable> {
     let list = || -> io::Result<Vec<PathBuf>> {
         let mut files = Vec::new();

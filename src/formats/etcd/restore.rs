@@ -21,7 +21,7 @@ use super::Error;
 use super::bolt::read::Database;
 use super::buckets::{self, ChangeKey, KeyValue, Lease, auth, meta, refused};
 
-/// The lowest raft index of a restored store. Index 1 is that of a new cluster without data.
+/// The lowest raft index of a restored store. Index 1 means a new cluster without data.
 const INDEX_MIN: u64 = 2;
 
 /// Builds a store from the contents of an etcd database; see [`Contents::build`].
@@ -82,7 +82,7 @@ fn contents(database: &Database) -> Result<Contents, Error> {
     Ok(contents)
 }
 
-/// Whether authentication is enabled, and the auth revision, or 0 without one.
+/// Returns (whether authentication is enabled, the auth revision). The revision is 0 if the database has none.
 pub fn auth(database: &Database) -> Result<(bool, u64), Error> {
     let revision = database.get(buckets::AUTH, auth::REVISION)?.and_then(buckets::number);
     Ok((database.get(buckets::AUTH, auth::ENABLED)? == Some(&[1]), revision.unwrap_or(0)))

@@ -99,8 +99,8 @@ pub fn file_name(position: Position) -> String {
     format!("{:016x}-{:016x}{SUFFIX}", position.term, position.index)
 }
 
-/// The newest undamaged `.snap` file whose index and term are among `positions`, as etcd chooses it. Also returns the errors of
-/// damaged files.
+/// Chooses a `.snap` file as etcd does: the newest undamaged one with its index and term among `positions`, or `None`. Also
+/// returns the errors of the damaged files that it has skipped.
 pub fn newest(
     directory: &Path,
     positions: &[Position],

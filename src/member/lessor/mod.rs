@@ -86,7 +86,7 @@ struct Timed {
     is_held: bool,
 }
 
-/// The leases that a proposal in flight revokes (`expired`), or whose stored remaining TTL it clears (`cleared`).
+/// The lessor's proposal in flight. It revokes the leases `expired`, and clears the stored remaining TTL of those in `cleared`.
 #[derive(Debug)]
 struct UnderWay {
     cleared: Vec<LeaseId>,
@@ -103,9 +103,9 @@ pub(crate) struct Lessor<A> {
     leases: BTreeMap<LeaseId, Timed>,
     /// Expired leases, to be revoked.
     expired: VecDeque<LeaseId>,
-    /// Renewed leases whose stored remaining TTL must be cleared, so that a new leader gives them their whole TTL.
+    /// Renewed leases that still have a stored remaining TTL. It must be cleared, so that a new leader gives the whole TTL.
     clear: VecDeque<LeaseId>,
-    /// Leases whose remaining TTL is due to be written to the log.
+    /// Leases that are due to have their remaining TTL written to the log.
     checkpoint: VecDeque<LeaseId>,
     /// For each lease, the senders of requests that wait until its TTL checkpoint is cleared, or until it is revoked.
     waiting: BTreeMap<LeaseId, Vec<A>>,
@@ -312,7 +312,7 @@ impl<A> Lessor<A> {
         self.expired.iter().copied().take(limits::LEASES_PER_EXPIRY).collect()
     }
 
-    /// Whether [`Lessor::propose`] would propose something.
+    /// Whether lease expiries or checkpoints are queued, and neither an entry in flight nor a retry delay holds them back.
     pub(crate) fn wants_to_propose(&self, now: Instant) -> bool {
         let waits = self.propose_from.is_some_and(|from| now < from);
         let has_work =
@@ -320,7 +320,7 @@ impl<A> Lessor<A> {
         has_work && !waits && self.under_way.is_none()
     }
 
-    /// The next batch of lease checkpoints and expiries. `view` must be the newest. Report the outcome to `applied` or `failed`.
+    /// The next batch of lease checkpoints and expiries, if any. `view` must be the newest. Call `applied` or `failed` later.
     pub(crate) fn propose(&mut self, now: Instant, view: &View) -> Option<BatchBuilder> {
         if !self.wants_to_propose(now) {
             return None;

@@ -46,7 +46,7 @@ impl<T> Wheel<T> {
         Self { nodes: (0..=REACHED).map(ring).enumerate().collect(), tick }
     }
 
-    /// Sets a timer. It is due at once if its deadline has passed.
+    /// Sets a timer for the tick `deadline`. If that has passed, the timer is due at once.
     pub(super) fn insert(&mut self, deadline: u64, item: T) -> Timer {
         let at = self.nodes.insert(Node { previous: 0, next: 0, deadline, item: Some(item) });
         let at = u32::try_from(at).expect("invariant: fewer timers than u32::MAX");
@@ -54,7 +54,7 @@ impl<T> Wheel<T> {
         Timer(at)
     }
 
-    /// Removes a timer that is not due yet.
+    /// Removes a timer that `advance` has not returned yet, and returns its payload.
     pub(super) fn remove(&mut self, timer: Timer) -> T {
         self.unlink(timer.0);
         self.nodes.remove(timer.0 as usize).item.expect("invariant: only heads have no item")
@@ -122,7 +122,7 @@ impl<T> Wheel<T> {
         self.node(next).previous = previous;
     }
 
-    /// Moves all timers of the slot whose head node is `ring` to the end of the list `REACHED`, which `advance` works through.
+    /// Moves all timers of one slot to the end of the list `REACHED`, which `advance` works through. `ring` is the slot's head.
     fn append_ring(&mut self, ring: u32) {
         let (first, last) = (self.node(ring).next, self.node(ring).previous);
         if first == ring {
@@ -140,7 +140,7 @@ impl<T> Wheel<T> {
     }
 }
 
-/// The head node of a slot's circular list.
+/// The node index of the list head of slot `number`, modulo `SLOTS`, in the wheel's `level`.
 fn slot(level: usize, number: u64) -> u32 {
     level as u32 * SLOTS as u32 + (number % SLOTS) as u32
 }

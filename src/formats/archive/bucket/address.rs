@@ -96,7 +96,7 @@ pub(super) fn variable(names: &[&str]) -> Option<String> {
     names.iter().find_map(|name| env::var(name).ok().filter(|value| !value.is_empty()))
 }
 
-/// Reads the AWS keys from variables or a file, for each request, so that keys can rotate. No metadata service is asked.
+/// Reads the AWS keys from the environment or the credentials file, never from a metadata service. Not cached, since keys rotate.
 pub(super) fn credentials() -> Result<Credentials, String> {
     let of_variables = keys(|name| variable(&[&name.to_ascii_uppercase()]));
     of_variables.map(Ok).unwrap_or_else(|| {

@@ -252,7 +252,7 @@ impl Client {
     }
 }
 
-/// The text of the first XML element of this name.
+/// The first 300 characters in the first XML element `name` of `body`. `None` if there is no such element.
 fn element(body: &[u8], name: &str) -> Option<String> {
     let text = String::from_utf8_lossy(body);
     let (_, rest) = text.split_once(&format!("<{name}>"))?;

@@ -32,8 +32,7 @@ impl Listing {
         Ok(listing)
     }
 
-    /// Lists the bucket's objects whose names sort after the last known one. It misses a base snapshot if a later log file was
-    /// uploaded and listed first.
+    /// Adds the bucket's objects that sort after the last known name. Misses a base if a later log object was listed before it.
     pub(super) fn update(&mut self) -> Result<(), Error> {
         let after = self.sizes.last_key_value().map(|(name, _)| name.clone());
         self.client

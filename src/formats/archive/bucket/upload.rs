@@ -69,7 +69,7 @@ pub(super) struct Upload {
     pending: Pending,
     encrypting: Option<StreamWriter<Pending>>,
     part_bytes: usize,
-    /// The id of the multipart upload, and the ETags of the parts that were sent.
+    /// The id of the multipart upload, and the ETags of the parts that were sent. `None` while no multipart upload is open.
     parts: Option<(String, Vec<String>)>,
     bytes: u64,
 }

@@ -28,7 +28,7 @@ use crate::archive::file::{self, Error, Owner, Record, UNKNOWN};
 use crate::archive::queue::Needed;
 use crate::archive::{Status, Time};
 
-/// Prefix of the object `cluster-ID`, whose name shows which cluster owns the archive.
+/// Prefix of the marker object `cluster-ID`, which names the cluster that owns the archive.
 const OWNER: &str = "cluster";
 /// Suffix of the marker object `cluster-lost`, which a leader writes if the bucket has revisions that its cluster has lost.
 /// Members that see the marker refuse to upload, unless `--restore-from` names this bucket.
@@ -52,7 +52,7 @@ pub struct Settings {
     /// `--archive-retention`; zero keeps everything.
     pub retention: Duration,
     pub cluster: ClusterId,
-    /// Whether the cluster was restored from this bucket, so that it may continue there with another cluster id.
+    /// Whether `--restore-from` names this bucket. The member may then upload even if another cluster id owns the bucket.
     pub takes_over: bool,
     /// A local file that names the last raft entry known to be in the bucket, so that uploads can continue after a restart.
     pub progress: PathBuf,
@@ -322,7 +322,7 @@ impl Uploader {
         upload
     }
 
-    /// Uploads the entries that follow the bucket's last one.
+    /// Uploads the applied raft entries that follow the last entry in the bucket, as one or more log objects.
     fn upload_logs(&mut self) -> Result<(), Error> {
         while let Some((timeline, mut end)) = self.checked {
             let (first, mut bytes) = (end.index.next(), 0);

@@ -41,7 +41,7 @@ const META_CHECKED_BYTES: usize = 56;
 const PAGE_BYTES_MIN: usize = 512;
 const PAGE_BYTES_MAX: usize = 32 << 20;
 
-/// The kind in the header of a branch page.
+/// The value of the `flags` field in the header of a bbolt branch page.
 const KIND_BRANCH: u16 = 0x01;
 const KIND_LEAF: u16 = 0x02;
 const KIND_META: u16 = 0x04;

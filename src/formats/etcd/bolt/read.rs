@@ -112,7 +112,7 @@ struct Meta {
 }
 
 impl Meta {
-    /// The newer of the two valid meta pages.
+    /// Reads bbolt's two meta pages, and returns the newer one. If only one is valid, returns that one.
     fn newest(file: &[u8]) -> Result<Self, Error> {
         if file.is_empty() {
             return Err(Error::NotEtcd("the file is empty".to_owned()));
@@ -183,7 +183,7 @@ impl<'a> Pages<'a> {
         Page::parse(id, bytes)
     }
 
-    /// The bytes of `count` pages from `id` on.
+    /// The bytes of `count` pages from page number `id` on. `None` if the file ends before them.
     fn span(self, id: u64, count: u64) -> Option<&'a [u8]> {
         let offset = usize::try_from(id).ok()?.checked_mul(self.meta.page_bytes)?;
         let length = usize::try_from(count).ok()?.checked_mul(self.meta.page_bytes)?;
@@ -251,7 +251,7 @@ impl<'a> Page<'a> {
         Ok(Element { key, value, is_bucket: flags & FLAG_BUCKET != 0, page: self.id })
     }
 
-    /// The first element whose key is not before `key`.
+    /// The index of the page's first key that is at or after `key`, or the number of its keys if all are before `key`.
     fn search(&self, key: &[u8]) -> Result<usize, Error> {
         let (mut low, mut high) = (0, self.count);
         while low < high {
@@ -374,7 +374,7 @@ impl<'a> Iterator for Entries<'a> {
 /// The elements of a bucket's leaves.
 struct Elements<'a> {
     pages: Pages<'a>,
-    /// The pages from the root to the current leaf, each with its next element.
+    /// The pages from the root to the current leaf, each with the index of its next element to visit.
     path: Vec<(Page<'a>, usize)>,
     /// The key that the iterator returned last, to check that keys ascend.
     last: Option<&'a [u8]>,
@@ -383,7 +383,7 @@ struct Elements<'a> {
 }
 
 impl<'a> Elements<'a> {
-    /// Goes to the first element whose key is not before `key`.
+    /// Descends from `root`, so that the iterator begins with the first key at or after `key`.
     fn seek(&mut self, root: Result<Page<'a>, Error>, key: &[u8]) -> Result<(), Error> {
         let mut page = root?;
         loop {
@@ -392,7 +392,7 @@ impl<'a> Elements<'a> {
                 self.path.push((page, found));
                 return Ok(());
             }
-            // Descend into the child whose first key is `key`, or else into the last child whose first key is smaller.
+            // Descend into the last child page that begins at or before `key`, or else into the first child.
             let is_first = found < page.count && page.key(found)? == key;
             let child = if is_first { found } else { found.saturating_sub(1) };
             self.path.push((page, child + 1));

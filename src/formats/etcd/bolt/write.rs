@@ -74,7 +74,7 @@ pub struct Layout {
     pages: u64,
 }
 
-/// A planned branch page, whose children have no page numbers yet.
+/// A planned branch page. Its children have no page numbers yet.
 struct Branch<'a> {
     first_key: &'a [u8],
     /// The indexes of the children among the pages of the level below.
@@ -100,7 +100,7 @@ impl Layout {
         Self { buckets, first_leaf, pages }
     }
 
-    /// The leaf at position `number`, counted across all buckets, and the position of its bucket.
+    /// Finds leaf `number`, counted across all buckets: (the position of its bucket, the leaf). `None` after the last leaf.
     pub(crate) fn leaf(&self, mut number: usize) -> Option<(usize, &Leaf)> {
         for (bucket, Bucket { leaves, .. }) in self.buckets.iter().enumerate() {
             if let Some(leaf) = leaves.get(number) {
@@ -111,7 +111,7 @@ impl Layout {
         None
     }
 
-    /// The first page of the first leaf. Each other leaf follows the one before it.
+    /// The page number of the file's first leaf. The other leaves follow it without gaps.
     pub(crate) fn first_leaf(&self) -> u64 {
         self.first_leaf
     }
@@ -163,7 +163,7 @@ impl Layout {
         pad(out);
     }
 
-    /// The root bucket: a leaf whose values are buckets. A bucket without entries has an empty page within its value.
+    /// Writes the root bucket, a leaf that lists all buckets. `roots` has their root pages: `None` for an empty, inline bucket.
     fn write_root(&self, out: &mut BytesMut, roots: &[Option<u64>]) {
         let mut page = LeafPage::begin_with(out, ROOT_PAGE, self.buckets.len(), 1);
         for (bucket, root) in self.buckets.iter().zip(roots) {
@@ -179,7 +179,7 @@ impl Layout {
     }
 }
 
-/// The branches above `leaves`, level by level from below. None above a single leaf.
+/// Plans the branch pages above `leaves`: a list for each level, the lowest level first. Empty for one leaf or none.
 fn branches(leaves: &[Leaf]) -> Vec<Vec<Branch<'_>>> {
     let mut levels: Vec<Vec<Branch<'_>>> = Vec::new();
     let mut below: Vec<&[u8]> = leaves.iter().map(|leaf| &*leaf.first_key).collect();
@@ -200,7 +200,7 @@ fn branches(leaves: &[Leaf]) -> Vec<Vec<Branch<'_>>> {
     levels
 }
 
-/// Writes the branches of a bucket whose leaves begin at `next_leaf`. Returns the bucket's root page; `None` without leaves.
+/// Writes a bucket's branch pages, and advances both page counters. Returns the bucket's root page, or `None` without leaves.
 fn write_branches(
     out: &mut BytesMut,
     leaves: &[Leaf],
@@ -251,7 +251,7 @@ pub struct LeafPage<'a> {
 }
 
 impl<'a> LeafPage<'a> {
-    /// Begins the leaf at `page`.
+    /// Appends the header of the planned `leaf` to `out`. `page` is the leaf's page number.
     pub fn begin(out: &'a mut BytesMut, page: u64, leaf: &Leaf) -> Self {
         Self::begin_with(out, page, leaf.entries, leaf.pages())
     }

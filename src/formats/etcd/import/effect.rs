@@ -33,7 +33,7 @@ impl Effect {
         Self { command: Some(command), ..Self::default() }
     }
 
-    /// Encodes the effect of one entry of etcd's log as the data of an entry of Urd's. `previous` is the preceding index.
+    /// Encodes this effect of an entry of etcd's log as the batch of an Urd entry. `previous` is the raft index before the entry.
     pub(super) fn into_batch(mut self, previous: u64) -> Bytes {
         if let Some(Command::LeaseCheckpoints(request)) = &mut self.command {
             request.as_of = previous;
@@ -64,9 +64,9 @@ pub(super) struct Decoder {
     /// The salt with which the passwords in entries are hashed.
     pub(super) salt: [u8; 8],
     pub(super) is_before_3_5: bool,
-    /// The last entry in etcd's database. Requests of v3 up to it are skipped, as they are applied already.
+    /// Index of the last raft entry that etcd applied to its database. v3 requests up to that index are skipped.
     pub(super) consistent_index: u64,
-    /// If false, no entry has an effect on v2's keys and index.
+    /// Whether v2's data are imported. If false, no entry of etcd's log changes v2's keys or v2's index.
     pub(super) has_v2: bool,
     pub(super) learners: Option<LearnerLimit>,
 }

@@ -35,7 +35,7 @@ pub struct Report {
 #[derive(Debug)]
 pub struct Replay<'a> {
     pub log: &'a Log,
-    /// The newest undamaged `.snap` file that etcd's WAL records at a committed index.
+    /// The newest undamaged `.snap` file that etcd's WAL records at a committed index. `None` if there is no such file.
     pub snapshot: Option<Snapshot>,
     /// The index after which the log's entries are applied to v2's store.
     pub begin: u64,

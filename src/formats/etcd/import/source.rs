@@ -29,7 +29,7 @@ pub struct Source {
     snapshot: Option<Snapshot>,
     /// Index of the last raft entry that etcd has applied to its database.
     consistent_index: u64,
-    /// The raft index after which etcd's log is replayed to rebuild its v2 store: that of the `.snap` file, if there is one.
+    /// The raft index after which etcd's log is replayed to rebuild its v2 store: the `.snap` file's index, if there is one.
     begin: u64,
 }
 
@@ -167,8 +167,7 @@ impl Source {
         })
     }
 
-    /// Whether etcd's log lacks its first entries and no `.snap` file exists. Then only the database has the members that they
-    /// added.
+    /// Whether etcd's log lacks its first entries and no `.snap` file replaces them. Then the members come from the database.
     fn is_log_cut(&self) -> bool {
         self.begin > 0 && self.snapshot.is_none()
     }
@@ -231,7 +230,7 @@ impl Source {
     }
 }
 
-/// The folder `member` of a data directory.
+/// Finds etcd's folder `member`. `from` is the data directory, or that folder itself.
 fn member_folder(from: &Path) -> Result<PathBuf, Error> {
     for folder in [from.join("member"), from.to_owned()] {
         match folder.join("snap/db").try_exists() {

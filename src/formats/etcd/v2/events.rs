@@ -1,4 +1,4 @@
-//! The newest events of a store, for watchers that continue at an index.
+//! The newest events of etcd's v2 store, for watchers that continue at an index.
 
 use serde::{Deserialize, Serialize};
 use urd_base::rfc3339::Time;
@@ -53,7 +53,7 @@ struct StoredNode {
 }
 
 impl Hub {
-    /// The stored events, oldest first. Empty unless their indexes lead up to `last` without a gap.
+    /// The v2 events, oldest first; `None` for one that clients do not see. Empty unless they reach index `last` without a gap.
     pub(super) fn events(self, last: u64) -> Vec<Option<(Event, IsRefresh)>> {
         let Queue { mut events, size, front } = self.event_history.queue;
         if front >= events.len() || size > events.len() {

@@ -15,7 +15,7 @@ pub(super) const AUTH: &str = "/2";
 /// `ExpireTime` of a node that never expires: Go's zero time.
 pub(super) const NEVER: &str = "0001-01-01T00:00:00Z";
 
-/// The error for a v2 store whose JSON is invalid.
+/// The error for invalid JSON of etcd's v2 store.
 #[derive(Debug, thiserror::Error)]
 #[error("v2's keys are not readable: {0}")]
 pub struct Malformed(String);

@@ -1,4 +1,4 @@
-//! The nodes of a store.
+//! The nodes of etcd's v2 store.
 //!
 //! The JSON nests twice as deep as the directories; `serde_json` reads 128 levels.
 

@@ -125,7 +125,7 @@ impl EtcdV2Request {
     }
 }
 
-/// The path of a member's record in etcd's store: `attributes` or `raftAttributes`.
+/// The path of a member's node in etcd's v2 store. `record` is `attributes`, `raftAttributes`, or empty for their directory.
 pub(crate) fn member_path(id: u64, record: &str) -> String {
     format!("{CLUSTER}/members/{id:x}/{record}")
 }

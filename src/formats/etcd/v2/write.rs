@@ -54,7 +54,7 @@ fn string(json: &mut Vec<u8>, text: &str) {
 /// Writes v2 nodes, which arrive in depth-first order, as nested JSON.
 struct Nodes {
     json: Vec<u8>,
-    /// Paths of the directories whose JSON objects are not closed yet, from the root down.
+    /// Paths of the v2 directories that still have an unclosed JSON object, from the root down.
     open: Vec<String>,
 }
 

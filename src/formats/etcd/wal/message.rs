@@ -33,7 +33,7 @@ pub struct Entry {
 impl Entry {
     /// The kind of an entry with a request, and of the empty entry of a new leader.
     pub const REQUEST: u64 = 0;
-    /// The kind of an entry whose data are a [`ConfChange`].
+    /// The kind of a raft entry that holds a [`ConfChange`].
     pub const CONF_CHANGE: u64 = 1;
 }
 

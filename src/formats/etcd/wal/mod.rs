@@ -110,7 +110,7 @@ impl Log {
         Self::read(files.collect::<Result<_, Unreadable>>()?)
     }
 
-    /// Reads a log from its files, sorted by name.
+    /// Reads etcd's WAL from `files`: the name and the bytes of each, sorted by name.
     pub fn read(files: Vec<(String, Bytes)>) -> Result<Self, Error> {
         let names = files.iter().map(|(name, _)| name);
         for (before, after) in names.clone().zip(names.skip(1)) {
@@ -127,7 +127,7 @@ impl Log {
         Ok(log)
     }
 
-    /// The entries after index `after`, without replaced ones.
+    /// The raft entries after index `after`, without those that a later leader has overwritten. Fails if they have a gap.
     pub(crate) fn entries_after(&self, after: u64) -> Result<Vec<&Entry>, Error> {
         let mut entries: Vec<&Entry> = Vec::new();
         for entry in &self.entries {

@@ -46,7 +46,7 @@ impl Writer {
         writer
     }
 
-    /// Ends the file and begins the next one, as etcd does when a file has become long.
+    /// Returns the bytes of the current WAL file and begins the next one, as etcd does when a file has become long.
     pub fn cut(&mut self, owner: Owner) -> Vec<u8> {
         let next = Self::after(self.checksum, owner);
         std::mem::replace(self, next).bytes
