@@ -26,7 +26,7 @@ const TURNS_TIME: Duration = Duration::from_millis(5);
 /// When the next pass is due, if no event comes earlier.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Next {
-    /// Whether work is left, so that the next pass is due as soon as the events that have arrived are delivered.
+    /// Whether work is left. If so, the caller delivers the events that have arrived, and runs the next pass without waiting.
     pub is_now: bool,
     pub at: Option<Instant>,
 }
@@ -41,7 +41,7 @@ impl<W: World> Member<W> {
     /// Acts on all events since the last pass, and returns the time at which the next pass is due.
     ///
     /// # Errors
-    /// The member has to end.
+    /// Any error is fatal: the caller must stop the member.
     pub fn pass(&mut self) -> Result<Next, Failure> {
         let (mut next, mut applied) = (Next::default(), Applied::default());
         if self.snapshots.is_installing() {
@@ -78,8 +78,8 @@ impl<W: World> Member<W> {
 
     /// Queues the expiry of leases and of v2's nodes, and proposes membership changes.
     fn queue_own_proposals(&mut self, next: &mut Next) {
-        // Demote a deposed lessor before it proposes. Its expiries would be forwarded to the new leader, and would end leases
-        // that were renewed there while this process was paused.
+        // Demote a deposed leader's lessor before it proposes. Its revocations would be forwarded to the new leader, and would
+        // end leases that were renewed there while this process was paused.
         self.end_former_leadership();
         let Self { world, driver, prefetch, proposals, .. } = self;
         next.is_now |= self.leases.propose(world, driver, prefetch, proposals);
@@ -284,7 +284,7 @@ impl<W: World> Member<W> {
         self.world.publish(published);
     }
 
-    /// Measures how long the applied entries waited to be published. Returns the time of publication, and that duration.
+    /// Measures the time from the commit of the applied entries to their publication. Returns the current time and that duration.
     fn measure_commit(&mut self, applied: &Applied) -> (Instant, Duration) {
         let may_wait = self.prefetch.holds_entries() || self.driver.store().is_applying();
         let now = self.world.now();

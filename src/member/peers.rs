@@ -1,4 +1,4 @@
-//! Takes what other members send.
+//! Queues the messages of other members, and decides which of them a pass handles.
 //!
 //! Appends are stepped in the order in which they arrived, as far as the log has space for their entries. The others wait for the
 //! next segment, or until this member has applied more of the committed ones. Other messages do not wait for them: a follower
@@ -20,7 +20,7 @@ const STEP_BYTES_PER_PASS: usize = 8 << 20;
 #[derive(Default)]
 pub(super) struct Peers {
     events: VecDeque<PeerEvent>,
-    /// Raft messages that the member's loop cannot step yet, as when the log is full. They return to `events` for its next pass.
+    /// Raft messages that cannot be stepped yet, as when the log is full. They return to `events` for the next pass.
     waiting: VecDeque<PeerEvent>,
     /// Number of entries in the peer messages that the current pass has stepped.
     appended_entries: usize,

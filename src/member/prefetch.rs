@@ -31,7 +31,7 @@ pub use crate::world::Prefetched;
 const PREFETCH_BYTES_PER_COMMAND: usize = 1 << 20;
 /// Most threads that prefetch the store's pages for one raft entry.
 const PARTS_MAX: usize = 16;
-/// Puts of a raft entry for which one thread prefetches the store's pages. A thread wake-up for each page would cost more.
+/// Number of a raft entry's puts that one prefetch job covers. Waking a thread for each put would cost more.
 const PUTS_PER_PART: usize = 128;
 /// Most raft entries that are prefetched and not applied yet. Each takes memory, and keys that were looked up far in advance save
 /// less work, since the store changes meanwhile.
@@ -195,8 +195,8 @@ impl Entries {
 }
 
 fn read_part(view: &View, batch: Arc<Batch>, part: Range<usize>) -> Prepared {
-    // Look keys up with direct I/O only if all requests are puts. Others read the same pages again when they are applied, and so
-    // need them in the page cache.
+    // Look keys up with direct I/O only if all requests are puts. Other requests read the same pages again when they are applied,
+    // and so need them in the page cache.
     let is_put = |it: &Command| matches!(it, Command::Put(_) | Command::CompressedPut(_));
     let are_puts = batch.commands()[part.clone()].iter().all(is_put);
     let from = if are_puts { Residence::DiskUncached } else { Residence::Disk };

@@ -23,10 +23,10 @@ const CALM: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
 pub(super) struct Priorities {
-    /// Since when the voters with a higher priority are healthy.
+    /// For each healthy voter with a higher `--leader-priority` than this member, the time since which it has been healthy.
     healthy: BTreeMap<MemberId, Instant>,
-    /// Two samples of the commit index, an election timeout apart. A healthy voter must have reached the older one. The newer one
-    /// has the time at which it was taken.
+    /// An older and a newer sample of the commit index, an election timeout apart. A healthy voter must have reached the older
+    /// one. The newer one has the time at which it was taken.
     marks: (Index, Option<(Index, Instant)>),
     /// How often this member has recently transferred leadership because of `--leader-priority`, and when it last did.
     transfers: Option<(u32, Instant)>,

@@ -3,8 +3,8 @@
 //!
 //! The leader promotes one learner at a time, with the entry that `MemberPromote` proposes, and under the same conditions: the
 //! learner has caught up, and with its vote the cluster keeps a quorum. The learner must also have started, be connected, and
-//! have a disk that works. Changes that clients request come first. The mark is stored with the member, so the next leader
-//! goes on.
+//! have a disk that works. Changes that clients request come first. `--auto-promote` is stored in the member's record, so it
+//! survives a leader change.
 
 use std::time::{Duration, Instant};
 
@@ -70,7 +70,7 @@ impl Promotion {
     }
 }
 
-/// Whether a learner serves clients, and acknowledges entries.
+/// Whether a learner has started, is connected, responds to the leader, and has no slow disk.
 fn is_ready(world: &impl World, driver: &MemberDriver<impl Disk>, learner: &Record) -> bool {
     let id = MemberId(learner.id);
     is_started(learner)

@@ -64,7 +64,6 @@ impl Proposals {
         self.queue.is_empty()
     }
 
-    /// Whether the queue holds exactly one request.
     pub(super) fn has_one_request(&self) -> bool {
         self.requests == 1
     }
@@ -84,7 +83,7 @@ impl Proposals {
         }
     }
 
-    /// The first batches of the queue, as many as fit into one entry.
+    /// Dequeues as many batches as fit into one raft entry, and joins them. `None` if the queue is empty.
     fn join(&mut self, bounds: Bounds) -> Option<Queued> {
         let mut joined = self.queue.pop_front()?;
         self.uncount(&joined.batch);
@@ -115,7 +114,7 @@ impl Proposals {
         self.take(|_| true)
     }
 
-    /// Takes out batches that have waited for a leader longer than `timeout`.
+    /// Dequeues the batches that have waited longer than `timeout`. Returns their submitters, which must get an error.
     pub(super) fn take_overdue(&mut self, now: Instant, timeout: Duration) -> Vec<Part> {
         self.take(|queued| now.duration_since(queued.since) > timeout)
     }
@@ -132,7 +131,7 @@ impl Proposals {
         taken.into_iter().flat_map(|queued| queued.parts).collect()
     }
 
-    /// When the next entry may be proposed, if it has to wait.
+    /// End of the pause that throttles writes while checkpoints lag. `None` if there is no pause, or no batch waits.
     pub(super) fn paused_until(&self, now: Instant) -> Option<Instant> {
         self.paused_until.filter(|until| now < *until && !self.queue.is_empty())
     }

@@ -3,7 +3,7 @@
 //!
 //! `api::quota` raises the alarm for the member whose data exceed its quota. Only that member knows its quota and its size,
 //! so it disarms the alarm itself. If it was removed or is not connected, the leader disarms the alarm as soon as it has space
-//! itself. If the other member has none when it comes back, its next put raises the alarm again.
+//! itself. If the absent member is still full when it returns, its next put raises the alarm again.
 //!
 //! The alarm is disarmed a margin below the quota: at least as much as the largest request needs. So the request that raised
 //! the alarm does not raise it again. The entry is a client's request to disarm, which every release understands.
@@ -65,7 +65,7 @@ impl QuotaWatch {
         self.disarm_from = Some(now + RETRY);
     }
 
-    /// Compares `in_use` bytes with the quota's warning level. `Some(true)` when the warning begins, `Some(false)` when it ends.
+    /// Compares `in_use` bytes with the quota's warning level. Returns whether to warn now, or `None` if that has not changed.
     fn update_usage(&mut self, quota: Quota, in_use: u64) -> Option<bool> {
         let percentage = if self.is_nearly_used { WARNING_OVER } else { WARNING };
         let is_so = quota.bytes().is_some_and(|bytes| in_use >= bytes / 100 * percentage);
@@ -126,8 +126,8 @@ impl QuotaWatch {
     }
 }
 
-/// Whether this member should disarm the NOSPACE alarm of `member`: its own, or as leader that of a removed or disconnected
-/// member. An alarm with an id that no member ever had was raised by a client, and stays.
+/// Whether this member should disarm the NOSPACE alarm of `member`. Each member disarms its own, and the leader also does it for
+/// removed or disconnected members. An alarm with an id that no member ever had was raised by a client, and stays.
 fn disarms_for(
     world: &impl World,
     settings: &Settings,

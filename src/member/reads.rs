@@ -1,7 +1,7 @@
 //! Read indexes: all reads that wait share one confirmation of the commit index by a quorum.
 //!
-//! Requests about leases wait for a read index too, since only a member that still leads may respond to them. Where another
-//! member leads, they go there instead.
+//! Requests about leases wait for a read index too, since only a member that still leads may respond to them. A follower
+//! forwards them to its leader instead.
 
 use std::time::{Duration, Instant};
 

@@ -30,7 +30,7 @@ pub struct Settings {
     pub quota: Quota,
     /// All members must have understood a higher cluster version for this long before the leader raises it.
     pub upgrade_after: Duration,
-    /// Requests that take longer are logged.
+    /// A request that takes longer than this is logged as slow.
     pub slow_request: Duration,
     pub bounds: Bounds,
 }

@@ -1,14 +1,14 @@
 //! Snapshots of other members, for a member that lags behind the leader's window of entries.
 //!
 //! raft announces a snapshot by a message without data. The data themselves, the files of the view that was published when
-//! raft asked for it, are sent on a connection of their own, so that neither puts nor heartbeats wait for them.
+//! raft asked for it, are sent on a separate connection, so that neither puts nor heartbeats wait for them.
 //!
 //! # Installing one
 //!
 //! 1. [`receive`] writes the files beside those of the store, makes them durable, and checks their
 //!    content. One snapshot arrives at a time.
-//! 2. The member asks the driver whether raft will install it. From then on no message is stepped.
-//! 3. When no write to the log and no job of the engine is under way, they replace the checkpoint in one step.
+//! 2. The member asks the driver whether raft will install the snapshot. From then on no message is stepped.
+//! 3. When no write to the log and no job of the engine is under way, the received files replace the checkpoint in one step.
 //! 4. The driver installs store and message. Only then the sender is informed.
 //!
 //! A transfer survives a broken connection. One that fails leaves nothing behind, and raft requests another one.
@@ -60,8 +60,7 @@ impl<D: Disk> Snapshots<D> {
         self.is_installing
     }
 
-    /// Begins to replace the checkpoint by a snapshot that has arrived, if raft will install it and nothing else uses the
-    /// files.
+    /// Begins to install a received snapshot once no log write or engine job runs. Discards it if raft does not want it.
     pub(super) fn begin_install(
         &mut self,
         world: &impl World<Disk = D>,

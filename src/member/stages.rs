@@ -10,7 +10,7 @@ use crate::write_times::WriteTimes;
 /// The latency of a raft entry by stage: queueing, log write, replication and applying.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stages {
-    /// From the arrival of the first request of a shard's batch until the entry was proposed.
+    /// Time from the arrival of the first request in an entry's oldest batch until the entry was proposed.
     pub queue: Duration,
     /// Time from an entry's proposal until this member had written the entry to its log.
     pub log_write: Duration,

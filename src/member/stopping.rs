@@ -34,7 +34,7 @@ pub enum End {
 pub(super) struct Stopping {
     /// Number of shards that have responded to all their calls and closed their connections.
     pub(super) drained: usize,
-    /// Whether the lessor was asked to checkpoint all leases.
+    /// Whether the shutdown has asked the lessor to write the remaining TTLs of all leases to the log.
     has_saved_leases: bool,
     /// Deadline of the leadership transfer at shutdown. `None` until the transfer begins.
     transfer_until: Option<Instant>,
@@ -72,7 +72,7 @@ impl Stopping {
         leases.lessor.is_settled()
     }
 
-    /// Transfers leadership at shutdown. True once another member leads, no successor is available, or the time is up.
+    /// Transfers leadership at shutdown. True once this member no longer leads, no successor is available, or the time is up.
     pub(super) fn has_transferred(
         &mut self,
         world: &impl World,

@@ -21,7 +21,7 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(crate) struct V2Expiry {
     /// Number of v2 events that the store keeps (`--v2-history`).
     history: u64,
-    /// Cached earliest expiration time of any v2 node, in nanoseconds of Unix time.
+    /// Cached earliest expiration time of any v2 node, in nanoseconds of Unix time. `None` if no node has a TTL.
     first: Option<i64>,
     as_of: Option<u64>,
     under_way: bool,

@@ -132,7 +132,7 @@ pub enum PeerEvent {
     Unreachable(MemberId),
     /// A peer sends a request. The response goes to [`World::respond_to_peer`].
     Request { ticket: Ticket, request: PeerRequest },
-    /// A peer has responded to a request of this member, or has not in time.
+    /// A peer's response to a request of this member. `response` is `None` if no valid one has arrived in time.
     Response { id: RequestId, response: Option<PeerResponse> },
     /// The transfer of a snapshot to a peer has ended, with or without its installation.
     SnapshotSent { to: MemberId, index: Index, is_installed: bool },
@@ -200,7 +200,7 @@ pub enum Measurement<'a> {
     Installing(bool),
     /// Number of this member's proposals that wait for their outcome.
     Pending(usize),
-    /// The space quota is nearly used up, or not any more.
+    /// The store's size has reached the quota's warning level (`true`), or has fallen again (`false`).
     QuotaNearlyUsed(bool),
 }
 

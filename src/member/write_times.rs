@@ -60,7 +60,7 @@ impl WriteTimes {
         self.last.push_back((ended, took));
     }
 
-    /// The end of the first log write that began at `since` or later.
+    /// The end time of the first recent log write that began at `since` or later. `None` if no such write has ended.
     pub(super) fn first_since(&self, since: Instant) -> Option<Instant> {
         let began_later = |(ended, took): &&(Instant, Duration)| {
             ended.checked_duration_since(since).is_some_and(|passed| passed >= *took)

@@ -70,7 +70,7 @@ impl Default for Applies {
 }
 
 impl Applies {
-    /// Counts the requests of a batch by their outcomes, and returns their number. `took` is the duration of the batch.
+    /// Records `took`, the duration of a batch, once for each of its requests, by operation. Returns the number of requests.
     pub(super) fn count<'a>(
         &self,
         outcomes: impl Iterator<Item = &'a Outcome>,

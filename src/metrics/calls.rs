@@ -79,7 +79,7 @@ pub(super) fn show_requests<'a>(page: &mut Page, shards: impl Iterator<Item = &'
     }
 }
 
-/// The label `type` that etcd gives the requests of `method`. `None` if etcd does not measure them.
+/// The label `type` of `method` in `etcd_server_request_duration_seconds`. `None` if etcd does not measure the method.
 fn request_type(method: Method) -> Option<String> {
     use Method::{Alarm, Compact, DeleteRange, LeaseGrant, LeaseRevoke, Put, Range, Txn};
     let (service, name) = method.names();

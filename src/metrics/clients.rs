@@ -42,7 +42,7 @@ impl Metrics {
         shards.map(|calls| calls.started_in_all()).sum()
     }
 
-    /// Adds the change of a shard's counters to the totals.
+    /// Adds the difference between two readings of a shard's network counters to the member's totals.
     pub fn network(&self, before: Network, now: Network) {
         let clients = &self.clients;
         clients.connections.fetch_add(now.connections.wrapping_sub(before.connections), Relaxed);

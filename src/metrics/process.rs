@@ -23,7 +23,7 @@ pub(super) fn show(page: &mut Page) {
     if let Ok(stat) = fs::read_to_string("/proc/self/stat") {
         show_stat(page, &stat, start_of_the_system());
     }
-    // Without a limit, report the largest number, as Prometheus' Go client does.
+    // For an unlimited resource, report `u64::MAX`, as Prometheus' Go client does.
     let limit = |resource| getrlimit(resource).current.unwrap_or(u64::MAX);
     let name = "process_virtual_memory_max_bytes";
     page.gauge(name, "Limit of the virtual memory, in bytes.", limit(Resource::As));
@@ -76,7 +76,7 @@ fn start_of_the_system() -> Option<u64> {
 }
 
 fn open_descriptors() -> Option<u64> {
-    // Since Linux 6.2 the directory's size is the number of open files. Only list it on older kernels: that takes milliseconds.
+    // Since Linux 6.2 the size of `/proc/self/fd` is the number of open files. List it only on older kernels: that is slow.
     match fs::metadata("/proc/self/fd").ok()?.len() {
         0 => Some(fs::read_dir("/proc/self/fd").ok()?.count() as u64),
         open => Some(open),

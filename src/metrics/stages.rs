@@ -75,7 +75,7 @@ impl Metrics {
         }
     }
 
-    /// Counts responses that a shard has sent, `took` after their entry was published.
+    /// Records the last stage of `requests` writes. `took` is the time from their entry's publication to their responses.
     pub fn answered(&self, took: Duration, requests: u64) {
         let [.., answer] = &self.stages.0;
         answer.observe_many(took, requests);

@@ -25,7 +25,7 @@ const TTL_BOUNDS: [Duration; 24] = doubling(Duration::from_secs(1));
 pub(super) struct Store {
     pub(super) counts: Counts,
     lease_ttls: Histogram<24>,
-    /// How long each slice of a compaction blocked the log shard.
+    /// Duration of each background job of a compaction, multiplied by 1000 because etcd's metric is in milliseconds.
     pub(super) compaction_slices: Histogram<13>,
     pub(super) compactions: Histogram<14>,
     /// The counters of watchers, by shard.

@@ -3,8 +3,8 @@
 //! A client that makes one request after the other sends the next one some tens of microseconds after a response. The
 //! executor takes as long to fall asleep and to wake up. So the thread looks at the socket itself for a short while.
 //!
-//! It does so only while the shard serves a single connection, which has no open calls. After a client that was slower, it
-//! does so less and less often.
+//! It does so only while the shard serves a single connection, which has no open calls. Each busy poll that finds no
+//! request doubles the pause before the next one.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -18,7 +18,7 @@ const REQUESTS_IN_A_ROW: u32 = 4;
 /// Upper bound of the backoff after a slow client: the number of responses that are sent without busy polling.
 const PAUSE_MAX: u32 = 1023;
 
-/// The connection that a shard has polled last, and how often in a row.
+/// The number of the connection that a shard has polled last, and how many times in a row it was polled.
 #[derive(Default)]
 pub(super) struct LastPolled(Cell<(u64, u32)>);
 
@@ -44,7 +44,7 @@ pub(super) struct BusyPoll {
 }
 
 impl BusyPoll {
-    /// Whether to busy-poll after this response.
+    /// Whether to busy-poll for the client's next request. Call it once for each response, which counts down the backoff.
     pub(super) fn is_due(&mut self) -> bool {
         if self.pause > 0 {
             self.pause -= 1;

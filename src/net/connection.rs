@@ -95,7 +95,7 @@ async fn serve_open<S: Service>(
     linger(&transport, connections, control).await;
 }
 
-/// The user in the client's certificate. As in etcd, it is used only with `--client-cert-auth`.
+/// The common name in the client's certificate, which names the user. As in etcd, `None` without `--client-cert-auth`.
 fn common_name(stream: &Stream, listener: &ListenerOptions) -> Option<Arc<str>> {
     let identity = listener.identity.as_ref()?;
     let name = stream.common_name().filter(|name| !name.is_empty())?;

@@ -1,6 +1,6 @@
 //! The connections of one shard: registry, timeouts, and shutdown.
 //!
-//! One clock task a shard checks the timeouts of all connections once a tick, and wakes only those that have something to
+//! Each shard's clock task checks the timeouts of all connections once a tick, and wakes only those that have something to
 //! do. An idle connection needs no timer and no poll. The same task expires the deadlines of calls.
 
 use std::cell::{Cell, RefCell};

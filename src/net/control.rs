@@ -34,7 +34,7 @@ pub(super) struct Control {
     phase: Cell<Phase>,
     phase_since: Cell<u64>,
     received: Cell<u64>,
-    /// The tick in which the socket's send buffer became full.
+    /// The clock tick in which the socket's send buffer became full. `None` while the socket accepts bytes.
     blocked_since: Cell<Option<u64>>,
     /// The last tick in which the client read response bytes. `None` while few or no bytes wait for the client.
     unread_since: Cell<Option<u64>>,
@@ -90,7 +90,7 @@ impl Control {
         self.blocked_since.set(None);
     }
 
-    /// Records how many bytes of responses wait for the client.
+    /// Starts or stops the timeout for unread responses, depending on how many `bytes` of them wait for the client.
     pub(super) fn record_unread(&self, bytes: usize, tick: u64) {
         if bytes < UNREAD_BYTES_MIN {
             self.unread_since.set(None);

@@ -39,7 +39,7 @@ impl<T> Deadlines<T> {
         (key, is_earliest)
     }
 
-    /// Removes a deadline. Returns false if it has already expired.
+    /// Removes a pending deadline. False if `key` is unused. After a deadline has expired, another one may reuse its key.
     pub(super) fn remove(&self, key: Key) -> bool {
         self.entries.borrow_mut().try_remove(key.0).is_some()
     }

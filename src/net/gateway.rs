@@ -95,7 +95,7 @@ pub(super) fn too_many_requests() -> Response<Bytes> {
     gateway::refusal(&Unavailable::TooManyRequests.into())
 }
 
-/// The client's timeout. As in etcd's gateway, zero means none.
+/// Parses the header `grpc-timeout`. `None` if it is missing or, as in etcd's gateway, zero.
 fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(value) = headers.get("grpc-timeout") else { return Ok(None) };
     let timeout = grpc::parse_timeout(value.as_bytes()).map_err(|_| {

@@ -13,7 +13,7 @@ use super::gzip;
 use crate::rpc::status::too_large;
 use crate::rpc::{Code, Encoded, Status};
 
-/// Each message has a frame head: a compression flag and the length, big-endian.
+/// Size of the head before each gRPC message: a compression flag and the message's length, big-endian.
 const HEAD_BYTES: usize = Encoded::HEAD_BYTES;
 
 /// The first allocation for a message that arrives in pieces. The buffer grows with the bytes that arrive, not with the
@@ -187,7 +187,7 @@ impl Deframer {
                     false => Bytes::copy_from_slice(&message),
                 };
                 if self.bytes.is_empty() {
-                    // Free the memory: streams are long-lived, and mostly idle.
+                    // Free the empty buffer: streams are long-lived, and mostly idle.
                     self.bytes = BytesMut::new();
                 }
                 Ok(Some(message))

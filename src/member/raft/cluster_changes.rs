@@ -45,7 +45,7 @@ impl ClusterChanges {
         self.members.iter().any(|(index, write)| index.0 <= committed && write.is_none())
     }
 
-    /// Records that `write`, or an earlier one, contains the commit index `committed`.
+    /// Records that the log write `write`, or an earlier one, contains the commit index `committed`.
     pub(super) fn record_commit_write(&mut self, committed: u64, write: WriteNumber) {
         for (index, recorded_by) in &mut self.members {
             if index.0 <= committed {

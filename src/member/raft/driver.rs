@@ -66,7 +66,7 @@ pub struct Driver<D: Disk, P, R> {
     changes: ClusterChanges,
     removal: Removal,
     election_timeout: ElectionTimeout,
-    /// The leader at the last [`Driver::advance`]; 0 for none.
+    /// Id of the leader at the last [`Driver::advance`]; 0 for none.
     last_leader: u64,
     clock: Clock,
 }
@@ -200,7 +200,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Handles a message of another member.
     ///
     /// # Errors
-    /// The leader's log contradicts a committed entry here, or this member has lost acknowledged entries. raft-rs would panic.
+    /// Where raft-rs would panic: the leader's log contradicts a committed entry, or this member has lost acknowledged entries.
     pub fn step(&mut self, message: Message) -> Result<(), Fatal> {
         if self.node.has_stopped() {
             return Ok(());

@@ -64,7 +64,7 @@ pub fn of_batch(index: u64, term: u64, batch: Bytes) -> Result<Entry, DecodeErro
     })
 }
 
-/// Encodes all of an entry but its data, which the log stores after it without a copy.
+/// Encodes an entry's term, kind and context. The log writes the entry's data after this head, so the data need no copy.
 pub fn encode_head(entry: &Entry) -> Vec<u8> {
     let context_len = u32::try_from(entry.context.len())
         .expect("invariant: contexts are ours and a few bytes long");

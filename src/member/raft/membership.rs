@@ -1,4 +1,4 @@
-//! Checks before the leader proposes a membership change that the cluster can go on with it.
+//! The leader's checks before it proposes a membership change: the cluster must keep a quorum.
 //!
 //! The rules are etcd's: those of `--strict-reconfig-check`, and that a learner is promoted only after it has caught up.
 //! They need connections and progress, which only the leader knows. So they are not part of the replicated state machine,
@@ -60,8 +60,8 @@ impl ReconfigCheck<'_> {
         if !is_learner && !is_second && started < quorum(voters + 1) {
             return Err(Unavailable::NotEnoughStarted);
         }
-        // The connected voters must be a quorum without the new member, which may be down until it has caught up. A sole
-        // voter may always add others.
+        // The connected voters alone must be a quorum of the enlarged cluster, since the new member may be down at first. A sole
+        // voter may always add members.
         if voters > 1 && self.connected_voters() < quorum(voters + 1) {
             return Err(Unavailable::Unhealthy);
         }

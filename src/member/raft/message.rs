@@ -34,7 +34,7 @@ pub fn decode(body: &Bytes, from: MemberId, to: MemberId) -> Result<Option<Messa
 /// The raft message in the header of a snapshot transfer. The snapshot itself follows in chunks.
 ///
 /// # Errors
-/// It is not a valid snapshot message, or has another sender or receiver.
+/// `header` is not a valid snapshot message, or its sender is not `from`, or its receiver is not `to`.
 pub fn snapshot_message(header: &[u8], from: MemberId, to: MemberId) -> Result<Message, String> {
     read_snapshot_message(header, from, to).map_err(|malformed| malformed.to_string())
 }

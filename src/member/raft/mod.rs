@@ -5,7 +5,7 @@
 //!
 //! # From a `Ready` to applied entries
 //!
-//! 1. Its `messages` are sent at once. A leader's appends do not wait for its own disk (raft thesis, 10.2.1). Messages wait
+//! 1. The `Ready`'s `messages` are sent at once. A leader's appends do not wait for its disk (raft thesis, 10.2.1). Messages wait
 //!    for a write in two cases: they report a committed membership change (see "Membership"), or the leader's own vote is
 //!    not durable, because a sole voter leads before that.
 //! 2. New entries are added to the `window`, from which raft-rs reads them back. Hard state and entries become one write

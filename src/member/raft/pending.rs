@@ -45,7 +45,7 @@ impl ProposalId {
     }
 }
 
-/// The encoded request of a membership change, which follows the proposal id in the raft entry's `context`.
+/// The encoded membership change that follows the proposal id in a raft entry's `context`. `None` if nothing follows.
 pub(crate) fn change_batch(context: &Bytes) -> Option<Bytes> {
     (context.len() > ProposalId::BYTES).then(|| context.slice(ProposalId::BYTES..))
 }
@@ -94,8 +94,7 @@ impl<P> Pending<P> {
         ProposalId { member, start_id, sequence }
     }
 
-    /// Adds the proposal with the newest id, proposed at `tick` in `term`. `is_bound`: only the leader of that term may append
-    /// it.
+    /// Adds a proposal, made at `tick` in `term`. `id` must be the newest. `is_bound`: only that term's leader may append it.
     pub(super) fn insert(
         &mut self,
         id: ProposalId,

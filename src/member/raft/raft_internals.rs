@@ -162,7 +162,7 @@ fn an_election_begins_after_the_timeout_that_was_set() {
     assert_eq!(member.node.raft.state, StateRole::Candidate);
 }
 
-/// The driver removes the snapshot messages of an earlier leadership: they would be sent without their data.
+/// raft-rs keeps a deposed leader's unsent messages. So Urd's driver drops the `MsgSnapshot`s among them, which may be outdated.
 #[test]
 fn messages_of_an_earlier_leadership_stay_queued() {
     let mut leader = Member::leader();
@@ -236,8 +236,8 @@ fn snapshot((index, term): (u64, u64), conf: ConfState) -> Message {
     message
 }
 
-/// Urd's driver sends snapshots without waiting until the leader's own vote is durable. That is safe: raft-rs sends one only
-/// after the follower has responded to a message of this term, and such messages do wait.
+/// Urd's driver sends snapshots without waiting until the leader's own vote is durable. That is safe: raft-rs sends a snapshot
+/// only after the follower has responded to an append or heartbeat of this term, and those do wait for the vote.
 #[test]
 fn a_snapshot_goes_only_to_a_follower_that_has_responded() {
     let mut leader = Member::leader();

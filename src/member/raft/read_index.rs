@@ -17,7 +17,7 @@ use urd_base::ids::{Index, MemberId};
 pub(super) struct ReadIndex<R> {
     member: MemberId,
     start_id: u64,
-    /// The commit index at this member's start. It never decreases in a cluster, so a lower read index is another cluster's.
+    /// The commit index when this member started. A leader that reports a lower read index belongs to another cluster.
     floor: Index,
     last_sequence: u64,
     /// Unconfirmed read index requests, oldest first.
@@ -55,7 +55,7 @@ impl<R> ReadIndex<R> {
         index < self.floor && self.requests.iter().any(|request| request.context == context)
     }
 
-    /// raft-rs has confirmed `context` at `index`. This also confirms earlier requests. An unknown context confirms none.
+    /// Gives the read index `index` to the request with `context`, and to all earlier requests. Ignores an unknown context.
     pub(super) fn confirm(&mut self, context: &[u8], index: Index) {
         let position = self.requests.iter().position(|request| request.context == context);
         let Some(position) = position else { return };

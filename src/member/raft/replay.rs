@@ -24,7 +24,7 @@ const REPLAY_BYTES: usize = 4 << 20;
 /// Bytes of log entries for which a replay prefetches the store's pages at once: about 20 MB of pages if all are small puts.
 const LOT_BYTES: usize = 512 << 10;
 
-/// Whether the log continues the store: it contains the store's last applied entry, or ends with it.
+/// Whether the log continues the store: it contains the store's last applied entry, or begins after it.
 ///
 /// False between installing a snapshot and restarting the log after the snapshot's index. The log's entries are then older than
 /// the snapshot, or conflict with it.
@@ -164,7 +164,7 @@ pub fn decode_next(store: &Store, entry: Entry) -> Result<Batch, Fatal> {
     decode_batch(entry)
 }
 
-/// Checks that `entry` may follow the last one of `store`.
+/// Checks that `entry` has no lower term than the last entry that `store` has applied.
 pub(super) fn check_next(store: &Store, entry: &Entry) -> Result<(), Fatal> {
     if Term(entry.term) < store.term() {
         return Err(Fatal::InvalidEntry { index: entry.index, source: InvalidEntry::Term });
@@ -177,7 +177,7 @@ pub trait ApplyObserver {
     /// Called for each applied raft entry. `revision` is the store's revision after it, if known.
     fn applied(&mut self, index: Index, term: Term, revision: Option<Revision>, batch: Bytes);
 
-    /// The first entry that the log must keep, because the archive would need it after a crash.
+    /// The first entry that the log must keep, because the archive would need it after a crash. `None` if it needs none.
     fn needed(&self) -> Option<Index>;
 }
 

@@ -36,8 +36,8 @@ impl Upgrade {
         members: &Members,
         highest: impl Fn(MemberId) -> Option<Version>,
     ) -> Option<Version> {
-        // Require a quorum of connected voters: one that has never started may come with a release too old for the new cluster
-        // version, and be refused.
+        // An upgrade needs a quorum of connected voters: a voter that has never started may come with a release too old for the
+        // new cluster version, and be refused.
         let voters = members.conf().0;
         let has_quorum =
             2 * voters.iter().filter(|id| highest(**id).is_some()).count() > voters.len();

@@ -66,7 +66,7 @@ impl Window {
         self.check();
     }
 
-    /// The entries after `index`. The window must begin before them.
+    /// The entries after `index`. Panics if one of them has already been dropped from memory.
     pub(super) fn after(&self, index: u64) -> Vec<Entry> {
         let skip = index.checked_sub(self.base.0).expect("invariant: the window has the entries");
         let skip = usize::try_from(skip).expect("invariant: the window fits in memory");

@@ -30,7 +30,7 @@ pub(super) enum LogState {
     Partial { tail: Tail, damage: String },
     /// The log's end is damaged or cannot be trusted, so votes or acknowledged entries may be lost.
     Lost { damage: String },
-    /// The raft log was lost or incomplete, and a fresh snapshot from the leader has replaced the store. A new log follows it.
+    /// The raft log was lost or incomplete, and the leader's snapshot has replaced the store. The repair writes an empty log.
     Renewed,
 }
 

@@ -1,7 +1,7 @@
-//! The end of a damaged log, which grows backwards.
+//! The intact tail of a damaged log. A repair prepends the missing entries to it.
 //!
 //! An index and a term identify an entry, and with it all entries before it. So any log that has the first entry of the tail has
-//! the right one before it.
+//! the right entry before it.
 
 use std::collections::VecDeque;
 
@@ -48,7 +48,7 @@ impl Tail {
             || store.index.0 == self.base && self.first_term() == Some(store.term)
     }
 
-    /// The request to peers for the entry just before the damaged log's intact tail. `None` once the tail connects to the store.
+    /// The request to peers for the entry before the damaged log's intact tail. `None` if the tail is empty or continues `store`.
     pub(super) fn wanted(&self, store: Stamp) -> Option<Wanted> {
         let term = self.first_term().filter(|_| !self.follows(store))?;
         Some(Wanted::EntryBefore { index: Index(self.base + 1), term })

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | the store | a snapshot that its log continues. Otherwise it builds the store anew, with single records of other members |
 //! | the log, but not its last writes | the missing entries, which it finds backwards from its last one. Otherwise a snapshot. Only a *fresh* one helps if the end was never committed |
-//! | the end of the log, or it is not known what | a *fresh* snapshot |
+//! | the end of the log, or an unknown part | a *fresh* snapshot |
 //!
 //! Members under repair give each other records and entries. So a cluster survives different damage on all members.
 //!

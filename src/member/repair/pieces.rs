@@ -14,7 +14,7 @@ use urd_wal::salvage::Fragment;
 pub enum Wanted {
     /// The record of one change in the keys' history.
     Change(ChangeId),
-    /// The entry before the one with this index and term.
+    /// The raft entry just before the one with this index and term.
     EntryBefore { index: Index, term: Term },
     /// Requests a snapshot at index `floor` or later; with `of_leader`, only from the leader. The response is an [`Offer`].
     Snapshot { floor: Index, of_leader: bool },
@@ -88,7 +88,7 @@ impl Pieces {
     }
 }
 
-/// The encoded raft entry before the one with `index` and `term`. `get` reads by index from a gapless part of any member's log.
+/// The encoded raft entry before the one with `index` and `term`, if the gapless log that `get` reads by index provably has it.
 pub(super) fn entry_before(
     get: impl Fn(u64) -> Option<Bytes>,
     index: Index,

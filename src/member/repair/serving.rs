@@ -1,4 +1,4 @@
-//! A running member's responses to one under repair.
+//! A running member's responses to a member under repair.
 
 use std::collections::BTreeMap;
 

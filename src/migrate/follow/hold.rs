@@ -1,5 +1,5 @@
 //! After the switch, releases the [held](urd_store::mirror::Hold) leases that have expired at etcd, and reports the clients
-//! that are still there.
+//! that are still connected to etcd.
 //!
 //! etcd cannot revoke an expired lease while its writes are stopped, but it does not renew it either. While etcd does not
 //! respond, no lease is released: its holder may still reach etcd.
@@ -28,7 +28,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl<M: Member> Follower<M> {
     /// Lets each lease that was copied from etcd expire in this cluster once it has expired at etcd. Only the leader acts.
-    /// Returns when leases are no longer held back for etcd, or when the member stops.
+    /// Returns when the lease expiry of this cluster no longer depends on etcd, or when the member stops.
     pub(super) async fn release_leases(&self) {
         let is_on = || self.member.view().hold().is_some() && !self.member.is_stopping();
         while is_on() {

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! [`run`] has a thread on each member, and works only on the leader. The progress is replicated
-//! ([`Mirror`](urd_store::mirror::Mirror)), so that a new leader continues where the log ends. After an error the follower
+//! ([`Mirror`](urd_store::mirror::Mirror)), so that a new leader continues where the log ends. After an error the copying
 //! continues from the newest view.
 //!
 //! The copy starts again only if etcd has compacted revisions that are not copied yet. The store applies all changes of a
@@ -37,13 +37,13 @@ use urd_store::mirror::{Begin, Change, Phase, Step};
 
 use super::is_empty;
 
-/// Most proposals that may be in progress at once.
+/// Most raft proposals of a migration that may wait for their outcome at once.
 const UNDER_WAY_MAX: usize = 4;
 /// How often the task that copies from etcd checks whether this member is the leader.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// A migration that waits for a higher cluster version logs a warning after this many polls (30 s in all).
 const VERSION_WAITS: u32 = 300;
-/// Pauses after errors: the first one, and the limit up to which it doubles.
+/// The pause before a migration retries after an error: its first length, and the limit up to which it doubles.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 pub trait Member: Send + Sync + 'static {

@@ -1,13 +1,13 @@
-//! Copies what a watch does not report: compactions, leases and users. The follower compares them with etcd's regularly, and a
+//! Copies what a watch does not report: compactions, leases and users. The leader compares them with etcd's regularly, and a
 //! last time after etcd's writes are stopped.
 //!
 //! - **Compactions.** etcd does not report the compacted revision, but refuses to read revisions before it. A binary search finds
 //!   it.
-//! - **Leases.** A key's lease is created with the key, but without a TTL. The follower requests the TTL, and leases without
+//! - **Leases.** A key's lease is created with the key, but without a TTL. The leader fetches the TTL, and the leases without
 //!   keys. A lease may end and be granted again with the same id and another TTL, so each comparison also checks some known
 //!   TTLs, in turn. When this cluster begins to accept writes, each lease gets its full TTL again, as after a change of leaders.
-//! - **Users.** Only a snapshot has the hashes of passwords. The follower takes one when the auth revision has changed. etcd 3.4
-//!   does not report this revision. There the follower compares names, roles and permissions, and passwords only at the end.
+//! - **Users.** Only a snapshot has the hashes of passwords. The leader takes one when the auth revision has changed. etcd 3.4
+//!   does not report this revision. There the leader compares names, roles and permissions, and passwords only at the end.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -109,7 +109,7 @@ impl<M: Member> Follower<M> {
         self.propose_all([Step::Compaction(Compaction { revision: readable })]).await
     }
 
-    /// Compares the leases with etcd's, and copies the differences. Returns whether both have the same leases afterwards.
+    /// Compares this cluster's leases with etcd's, and copies the differences. False if a lease that etcd lacks is still here.
     async fn update_leases(&self, is_last: bool) -> Result<bool, Interruption> {
         let known = ttls(&self.member.view());
         let listed: pb::LeaseLeasesResponse =

@@ -1,10 +1,10 @@
 //! Copies every change as it happens: a watch of all keys from the next revision on.
 //!
-//! A watch reports the changes of a revision in the order of their sub-revisions, so the follower counts them. Every revision
+//! A watch reports the changes of a revision in the order of their sub-revisions, so counting gives those. Every revision
 //! has a change. So a revision that the watch skips was compacted.
 //!
 //! A watch that lags reads changes from etcd's database, where a compaction may have removed a part of a revision. So after such
-//! a read the follower checks that etcd can still read the revision before it. Then no later revision was compacted.
+//! a read the leader checks that etcd can still read the revision before it. Then no later revision was compacted.
 
 use futures_lite::future::{or, poll_once};
 use tokio::time::{interval, sleep};
@@ -125,7 +125,7 @@ impl<M: Member> Follower<M> {
         }
     }
 
-    /// A cheap linearizable read of the key `\0` at etcd. Callers use only the header or the error.
+    /// A cheap linearizable read of the key `\0` at etcd, at `revision` (0: the newest). Callers use only the header or error.
     pub(super) async fn range(&self, revision: i64) -> Result<RangeResponse, tonic::Status> {
         let request = RangeRequest {
             key: ALL_KEYS.into(),
@@ -141,7 +141,7 @@ impl<M: Member> Follower<M> {
 struct Gathering {
     proposed: i64,
     last: (i64, u32),
-    /// The last response was a fragment: the next one may continue its revision.
+    /// Whether etcd's last watch response was a fragment, so that the next one may continue its revision.
     is_fragment: bool,
     /// etcd's newest revision, according to its last watch response.
     source: i64,

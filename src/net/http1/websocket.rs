@@ -128,7 +128,7 @@ pub(super) async fn serve<S: Service>(
     poll_fn(|context| {
         shared.control.register(context);
         transport.begin_poll();
-        // A graceful shutdown closes the websocket here only if no response has begun. Otherwise the gRPC service ends it.
+        // A graceful shutdown closes the websocket at once if no response has begun. Otherwise the service ends the response.
         let is_waiting = matches!(socket.response, Reading::Awaited(_));
         let ends = shared.control.close.get() || (shared.control.drain.get() && is_waiting);
         if ends || socket.poll(context).is_err() {

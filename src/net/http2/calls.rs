@@ -46,9 +46,9 @@ pub(in crate::net) struct Calls {
     response_bytes: Cell<usize>,
     /// The connection's task has been woken and has not run since.
     woken: Cell<bool>,
-    /// Some stream waits to send, and must be woken once the connection has queued few enough bytes.
+    /// Whether a stream waits to send, and must be woken once the connection's queue of unsent bytes has space.
     waiting: Cell<bool>,
-    /// Whether received requests wait because the connection is at its limits. If so, the end of a call must wake its task.
+    /// Whether received requests wait because the connection is at its limits. If so, a call that ends wakes the connection.
     pub(super) parked: Cell<bool>,
 }
 
@@ -114,7 +114,7 @@ impl Calls {
         self.control.record_unread(unread, self.connections.tick());
     }
 
-    /// Wakes the streams that wait for capacity, if there is some. The connection's task calls this after each send.
+    /// Wakes the streams that wait to send, if the connection's send queue has space. The connection calls this after each send.
     pub(super) fn wake_waiting(&self) {
         if self.waiting.get() && self.session.borrow().has_capacity() {
             self.waiting.set(false);
@@ -241,7 +241,7 @@ impl Calls {
         piece
     }
 
-    /// Frees the slot of a call: the service has dropped it, or never got it.
+    /// Frees slot `key`, once the service has dropped the call or will never get it. The metrics count the call under `code`.
     pub(super) fn release(&self, key: usize, code: Code) {
         let mut session = self.session();
         let Some(stream) = session.streams.get_mut(key) else { return };

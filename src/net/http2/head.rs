@@ -37,9 +37,9 @@ pub(super) struct Metadata {
     pub(super) needs_leader: bool,
     /// The user's auth token, from the header `token`, or else from `authorization`.
     pub(super) token: Option<Secret<Bytes>>,
-    /// `grpcgateway-accept`: a gateway calls for another client, so the certificate does not authenticate the user.
+    /// Whether the header `grpcgateway-accept` is set. The caller is then a gateway, and its certificate does not name the user.
     pub(super) is_from_gateway: bool,
-    /// `traceparent`: the client's span.
+    /// The client's tracing span, from the header `traceparent`.
     pub(super) parent: Option<TraceParent>,
 }
 

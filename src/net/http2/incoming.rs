@@ -11,7 +11,7 @@ use crate::net::options::HEADER_LIST_BYTES;
 /// A header block may have this many CONTINUATION frames, and one more for each `CONTINUATION_BYTES_MIN` bytes.
 const CONTINUATIONS_MAX: usize = 16;
 const CONTINUATION_BYTES_MIN: usize = 4096;
-/// The largest frame buffer that is kept between frames.
+/// The buffer for a partly received frame is reused up to this capacity. A larger one is freed.
 pub(super) const KEPT_BYTES: usize = 1024;
 /// The buffer of a decoded header list is freed above this size. A short HPACK block can decode to megabytes.
 const KEPT_LIST_BYTES: usize = 16 * 1024;

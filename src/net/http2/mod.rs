@@ -1,4 +1,4 @@
-//! HTTP/2: one task a connection, no task a call.
+//! HTTP/2: one task for each connection, and none for a gRPC call.
 //!
 //! ```text
 //! socket ─> Session::receive ─ requests ─> Service::call ─> Reply ─> Session::respond_* ─> Sender ─> socket
@@ -12,7 +12,7 @@
 //! A connection with too much work in progress ([`Calls::has_capacity`]) passes no new requests to the service, but still
 //! exchanges frames. A poll is bounded in bytes and requests, so that the shard's other connections are served, too.
 //!
-//! The codec is our own: it dominates the cost of a small request. With the `h2` crate a put took half as much CPU again
+//! The codec is our own: it dominates the cost of a small request. With the `h2` crate a put took 50 % more CPU
 //! (`docs/decisions.md`).
 
 mod calls;
@@ -124,7 +124,7 @@ struct Connection<S> {
     service: Rc<S>,
     /// Received bytes that are left for the next poll.
     unread: Vec<u8>,
-    /// Slab keys of the streams opened in the task's current poll without a complete body. They may need a timeout for it.
+    /// Slab keys of the streams that were opened in the current poll without a complete body, and may need a body timeout.
     opened: Vec<usize>,
     /// Complete requests that wait because the connection is at its limits: slab key, and stream id to detect a reused key.
     parked: VecDeque<(usize, u32)>,
@@ -473,7 +473,7 @@ impl<S: Service> Connection<S> {
         }
     }
 
-    /// Sends all frames that the flow control windows and the send buffer allow. Returns true if another call can send more.
+    /// Sends the frames that flow control and the socket allow. Returns true if calling `send` again would send more.
     fn send(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
         let mut session = self.calls.session();
         session.pump();

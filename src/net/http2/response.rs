@@ -104,7 +104,7 @@ impl Session {
         self.sender.grpc_head(id, encoding);
     }
 
-    /// Sends a message of a stream, and returns its size. `None` if the stream has ended.
+    /// Sends one message of a streamed response, and returns its size. `None` if the stream has ended or the message is too big.
     pub(super) fn send(&mut self, key: usize, mut message: Encoded) -> Option<usize> {
         let bytes = message.payload_len();
         let stream = self.responding(key)?;
@@ -141,7 +141,7 @@ impl Session {
         }
     }
 
-    /// Bytes that the stream can send now. If there are none, the stream is woken when it can send.
+    /// Bytes that the stream can send now. `Pending` while that is 0; `Cancelled` if the client no longer waits.
     pub(super) fn poll_capacity(
         &mut self,
         key: usize,
@@ -260,19 +260,19 @@ impl Session {
         }
     }
 
-    /// Ready when the caller no longer waits for a response.
+    /// Ready when the client no longer waits for a response on the stream in slot `key`.
     pub(super) fn poll_cancelled(&mut self, key: usize, context: &Context<'_>) -> Poll<()> {
         let Some(stream) = self.responding(key) else { return Poll::Ready(()) };
         stream.wait(context);
         Poll::Pending
     }
 
-    /// Whether the caller still waits for a response.
+    /// Whether the client still waits for a response on the stream in slot `key`.
     pub(super) fn awaits_response(&mut self, key: usize) -> bool {
         self.responding(key).is_some()
     }
 
-    /// The stream, if the caller still waits for a response.
+    /// The stream in slot `key`, if its client still waits for a response.
     fn responding(&mut self, key: usize) -> Option<&mut Stream> {
         self.streams.get_mut(key).filter(|stream| !stream.is_answered())
     }

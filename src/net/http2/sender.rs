@@ -154,8 +154,7 @@ impl Sender {
         self.frame(kind::WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes());
     }
 
-    /// Writes as much of `data` as the buffer, the connection's window and the stream's `window` allow. Returns the number of
-    /// bytes.
+    /// Writes as much of `data` as the send buffer and both flow-control windows allow. Returns the number of bytes written.
     pub(super) fn data(&mut self, stream: u32, window: &mut i64, data: &[u8]) -> usize {
         let mut written = 0;
         while written < data.len() && self.is_open() && *window > 0 {
@@ -285,7 +284,7 @@ impl Sender {
         }
     }
 
-    /// Reserves the head of a HEADERS frame, and returns the frame's position.
+    /// Reserves the head of a HEADERS frame, and returns the frame's offset in the send buffer.
     fn begin_block(&mut self) -> usize {
         self.last_data = None;
         self.measurable = true;

@@ -139,7 +139,7 @@ impl Session {
         }
     }
 
-    /// Reads `input` up to the first frame that causes an event. `None`: all of it is read.
+    /// Consumes `input` up to and including the first frame that causes an event. `None` if no frame in `input` does.
     pub(super) fn receive(&mut self, input: &mut &[u8]) -> Result<Option<Event>, Failure> {
         loop {
             let event = if self.incoming.has_frame() {
@@ -398,7 +398,7 @@ impl Session {
         Ok(found.and_then(|key| self.give_up(key)))
     }
 
-    /// Sends RST_STREAM, and closes the stream.
+    /// Sends RST_STREAM, and closes the stream. Returns `Event::Reset`, or `None` if slot `key` is empty.
     pub(super) fn reset(&mut self, key: usize, code: ErrorCode) -> Option<Event> {
         let id = self.streams.get(key)?.id;
         self.sender.reset(id, code);

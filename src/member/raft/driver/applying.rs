@@ -167,7 +167,7 @@ impl ApplyQueue {
 }
 
 impl<D: Disk, P, R> Driver<D, P, R> {
-    /// An entry of the log that is not applied yet.
+    /// The log entry at `index`. `None` if it is already applied, or beyond the log's end.
     pub(crate) fn unapplied_entry(&self, index: Index) -> Option<&Entry> {
         self.node.raw.store().get(index.0).filter(|_| index > self.applied())
     }

@@ -48,12 +48,12 @@ impl LogSinceCheckpoint {
 }
 
 impl<D: Disk, P, R> Driver<D, P, R> {
-    /// The part of the log that a restart would replay, if a checkpoint in progress succeeds.
+    /// Size of the log that a restart would replay, assuming that a checkpoint in progress succeeds.
     pub(crate) fn log_since_checkpoint(&self) -> LogSize {
         self.since_checkpoint.size
     }
 
-    /// The storage engine's next background job, such as a checkpoint or a merge. All applied entries must be published.
+    /// The engine's next background job, such as a checkpoint or a merge, if one is due. All applied entries must be published.
     pub(crate) fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
         assert!(!self.store().is_applying(), "invariant: no job begins within an entry");
         debug_assert_eq!(

@@ -76,8 +76,8 @@ pub(super) fn must_ignore(
         MsgRequestPreVoteResponse | MsgRequestVoteResponse => node.must_not_campaign(applied),
         // A forwarded proposal is valid only in the term in `log_term`: after a leader change, its sender may propose it again.
         MsgPropose => message.log_term != 0 && message.log_term != raft.term,
-        // Ignore an order to campaign if raft-rs would panic: its applied index lags the store's, or this is a sole voter with
-        // entries that are not durable. Check on a leader too: a message of a later term makes it step down and then campaign.
+        // Ignore an order to campaign if raft-rs would panic: its applied index lags the store's, or this member is the only
+        // voter and has entries that are not durable. Check on a leader too: a later term makes it step down and campaign.
         MsgTimeoutNow => node.must_not_campaign(applied) || node.would_win_undurable(),
         _ => false,
     }

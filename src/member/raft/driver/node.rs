@@ -7,7 +7,7 @@ use urd_base::ids::{Index, MemberId, Term};
 
 use crate::raft::window::Window;
 
-/// This member in the raft group: its role, its term and its entries. Only the driver changes it.
+/// This member's raft-rs node, with its role, term and entries. Only `Driver` changes it.
 pub struct Node {
     pub(super) raw: RawNode<Window>,
     pub(super) stage: Stage,
@@ -99,7 +99,7 @@ impl Node {
         })
     }
 
-    /// Bytes of the entries in memory. They exceed the usual limit while a follower catches up after a snapshot.
+    /// Bytes of the raft entries in memory. They may exceed `WINDOW_BYTES_MAX` while a follower catches up after a snapshot.
     pub fn window_bytes(&self) -> usize {
         self.raw.store().bytes()
     }

@@ -20,7 +20,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// [`Output::not_applied`](super::Output::not_applied) if it may be proposed again, or when its outcomes stay unknown.
     ///
     /// # Errors
-    /// There is no leader to accept it. The batch was certainly not proposed.
+    /// There is no leader to accept the batch. It was certainly not proposed.
     pub fn propose(&mut self, batch: Bytes, proposal: P) -> Result<(), (Unavailable, P)> {
         let id = self.pending.next_id();
         let context = Bytes::copy_from_slice(&id.to_bytes());

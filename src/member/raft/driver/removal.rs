@@ -46,11 +46,11 @@ impl Removal {
         node.other_voters().filter(knows).count() > node.other_voters().count() / 2
     }
 
-    /// Transfers leadership before the removal of this leader is proposed. False if it should propose the removal itself.
+    /// Starts a leadership transfer before this leader is removed. Returns false if it must propose its own removal instead.
     pub(super) fn transfers_first(&mut self, node: &mut Node, disks: &Disks) -> bool {
         let others = node.other_voters().count();
         // If a leadership transfer was already tried in this term, this leader proposes its own removal: maybe no other member
-        // can lead. With two voters it keeps trying to transfer, since no third one could inform the other of the removal.
+        // can lead. With two voters it keeps trying, since no third one could inform the remaining voter of the removal.
         if others == 0 || others > 1 && self.transferred_in == node.term() {
             return false;
         }

@@ -77,7 +77,7 @@ impl Retention {
         }
     }
 
-    /// Removes applied entries from memory that no member needs.
+    /// Drops old applied entries from memory, except for those that followers need to catch up after a snapshot.
     pub(super) fn shrink_window(&mut self, node: &mut Node, state: &AppliedState) {
         let applied = state.published().applied().min(state.store().applied());
         let (entries, bytes) = match node.is_alone() {

@@ -64,7 +64,7 @@ impl Speed {
         2 * self.late >= 3 * timeout
     }
 
-    /// Whether the disk has shown that it works, by several writes in time and none that was late.
+    /// Whether the disk has had timely writes in `timeout / 2` ticks since its last overdue one, and has no lateness left.
     fn is_proven(&self, timeout: u32) -> bool {
         self.late == 0 && 2 * self.in_time >= timeout
     }

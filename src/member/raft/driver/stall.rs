@@ -10,7 +10,7 @@
 //! without waiting for the stuck write ([`Disks::is_stuck`]), at least an empty one. With the default timeouts, another
 //! member leads within an election timeout after the stall began.
 //!
-//! A disk that is slow without being stuck is for [`speeds`](super::speeds).
+//! A disk that is slow without being stuck is handled by [`speeds`](super::speeds).
 
 use std::sync::Arc;
 
@@ -71,8 +71,8 @@ impl Disks {
         self.speeds.transfers
     }
 
-    /// The best target for a leadership transfer: of the voters that responded lately, the one with the highest priority, and
-    /// then with the longest log. One with a slow disk is the last choice.
+    /// The best target for a leadership transfer: the active voter with the highest priority, and then the longest log. One with
+    /// a slow disk is the last choice. `None` if no other voter is active, or this member does not lead.
     pub(crate) fn successor(
         &self,
         node: &Node,
@@ -134,7 +134,7 @@ impl Disks {
     }
 }
 
-/// Proposes an empty entry, like that of a new leader. Followers with working disks acknowledge it.
+/// On the leader, proposes an empty entry to find the followers with working disks: only they acknowledge it.
 fn test_other_disks(node: &mut Node, writer: &LogWriter<impl Disk>) {
     let leads = node.raw.raft.state == StateRole::Leader;
     if leads && !node.is_alone() && !node.is_transferring() && writer.has_space(1, 0) {

@@ -100,7 +100,7 @@ impl AppliedState {
         self.store.finish_job(done)
     }
 
-    /// The first entry that the log must keep for the observer of applied entries, which is the archive.
+    /// The first entry that the log must keep for the archive, which observes applied entries. `None` if none is needed.
     pub(super) fn needed_by_observer(&self) -> Option<Index> {
         self.observer.as_ref().and_then(|observer| observer.needed())
     }

@@ -118,7 +118,7 @@ impl<D: Disk> LogWriter<D> {
         self.unwritten.is_some()
     }
 
-    /// Starts a log write of `entries` and any unwritten hard state at raft tick `now`. Without entries, only if `must_write`.
+    /// Starts a log write of `entries` and any unwritten hard state at tick `now`. `None` without entries, unless `must_write`.
     pub(super) fn append(
         &mut self,
         waiting: Waiting,
@@ -206,7 +206,7 @@ impl<D: Disk> LogWriter<D> {
         self.in_flight.iter().rfind(|it| it.has_vote).map(|it| it.write)
     }
 
-    /// Whether `vote`, a term with this member's vote, is durable.
+    /// Whether `vote`, as `(term, id of the candidate)`, is this member's newest vote, and is durable.
     pub(super) fn is_vote_durable(&self, vote: (u64, u64)) -> bool {
         self.vote == vote && self.vote_in_flight().is_none()
     }
@@ -235,7 +235,7 @@ pub(super) struct Barriers {
 }
 
 impl Barriers {
-    /// The write that must be durable before `message` is sent.
+    /// The log write that must be durable before `message` is sent. `None` if no barrier delays the message.
     pub(super) fn of(self, message: &Message) -> Option<WriteNumber> {
         let vote = self.vote.filter(|_| !is_independent(message, true));
         let change = self.change.filter(|(change, _)| reports_commit(message, *change));
