@@ -114,7 +114,7 @@ impl Bound {
         Ok(Self { file: None, listener: self.listener.try_clone()?, address: self.address })
     }
 
-    /// Binds `address`, whose port other listeners may use as far as `sharing` allows.
+    /// Binds `address`. `sharing` says whether other listeners may use the same address, or its port in the other IP family.
     pub fn bind_shared(address: SocketAddr, sharing: Sharing) -> Result<Self, BindError> {
         let error = |source| BindError::new(address, source);
         let listener = tcp::listen(address, sharing).map_err(error)?;

@@ -34,7 +34,7 @@ impl Statistics {
         self.methods.method(method)
     }
 
-    /// Counts a new call. Its message is counted too, unless the client streams its requests.
+    /// Counts a new call, and its request message unless the method streams its requests. Returns the call's start time.
     pub(super) fn call_started(
         &self,
         method: Method,

@@ -83,8 +83,7 @@ impl Transport {
         self.is_encrypted
     }
 
-    /// Resets how many bytes the connection's task may read before it yields. Must be called at the start of each poll of that
-    /// task.
+    /// Resets how many bytes the connection's task may read before it yields. Call it at the start of each poll of that task.
     pub(super) fn begin_poll(&self) {
         let mut inner = self.inner.borrow_mut();
         inner.receive_left = POLL_RECEIVE_BYTES;
@@ -142,7 +141,7 @@ impl Transport {
     }
 
     /// Busy-polls the socket until bytes arrive, for `time` at most, and blocks the thread meanwhile. `take` gets the bytes.
-    /// Returns whether there were any. Only without TLS.
+    /// Returns whether there were any. Must not be called on a TLS connection.
     pub(super) fn wait(&self, time: Duration, take: impl FnOnce(&[u8])) -> bool {
         let begun = Instant::now();
         RECEIVE_BUFFER.with_borrow_mut(|buffer| {
@@ -165,7 +164,7 @@ impl Transport {
         })
     }
 
-    /// Reads at most `bytes_max` bytes from the socket into the thread's buffer, and passes them to `take`.
+    /// Reads at most `bytes_max` bytes from the socket, and passes them to `take`. Returns their number, which is 0 at EOF.
     fn poll_receive(
         &self,
         context: &mut Context<'_>,
@@ -218,7 +217,7 @@ impl Transport {
         received.map_ok(|_| ())
     }
 
-    /// Appends to the send buffer. If the buffer is full, this waits for the socket.
+    /// Appends as much of `bytes` as fits to the send buffer, and returns that length. A full buffer is sent first.
     fn poll_write(&self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         if self.inner.borrow().unsent.len() >= SEND_BUFFER_BYTES_SHORT {
             let sent = self.poll_send(context);

@@ -26,7 +26,7 @@ use super::refused;
 
 pub type Stream = tls::Stream<TcpStream>;
 
-/// The name of the protocol in TLS (ALPN), which HTTP clients on a peer address do not ask for.
+/// The ALPN name of the peer protocol. HTTP clients on a peer address do not offer it in their TLS handshake.
 pub const PROTOCOL: &[u8] = b"urd-peer";
 
 const RECEIVE_BYTES: usize = 64 * 1024;
@@ -261,7 +261,7 @@ async fn connect_tcp(
     Err(error)
 }
 
-/// Connects from `local`, if this machine has that address and `remote` is of its family.
+/// Connects to `remote`. The source address is `local` if this machine has it and both are IPv4, or both IPv6.
 async fn connect_from(
     local: Option<IpAddr>,
     remote: SocketAddr,

@@ -12,7 +12,7 @@ pub enum RefusalReason {
     Cluster,
     /// The connection was meant for another member.
     WrongMember,
-    /// The refused member is not in the cluster, or this member has not applied its addition yet.
+    /// The connecting member is not in the cluster, or the refusing member has not applied its addition yet.
     Unknown,
     /// The connecting member was removed from the cluster.
     Removed,

@@ -246,8 +246,8 @@ impl Deframer {
         self.highest
     }
 
-    /// The next frame, if it has arrived completely. Its body shares the received memory. Frames of unknown kinds are
-    /// skipped: a peer of a later version may send them.
+    /// The next frame's kind and body (not copied), or `None` until it is complete. A body of over `max` bytes is an error.
+    /// Frames of unknown kinds are skipped: a peer of a later version may send them.
     pub(super) fn next(&mut self, max: usize) -> Result<Option<(Kind, Bytes)>, Malformed> {
         loop {
             let Some(mut head) = self.received.get(..HEAD_BYTES) else { return Ok(None) };

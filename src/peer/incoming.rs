@@ -111,7 +111,7 @@ impl Shared {
             return Err((RefusalReason::Cluster, text));
         }
         // Check the sender's removal before the addressee's id (`hello.to`). A removed member must learn of its removal even if
-        // it meant to reach a former member whose URL this member now has.
+        // it meant to reach a former member that had this member's URL.
         if is_member && self.handler.was_removed(hello.from) {
             let text = format!("member {} was removed from the cluster", hello.from);
             return Err((RefusalReason::Removed, text));

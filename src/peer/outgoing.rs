@@ -111,7 +111,7 @@ impl Remote {
         self.is_leaving.get() && self.queue(purpose).is_none_or(MessageQueue::is_idle)
     }
 
-    /// Connects to the peer's addresses in turn, one in each attempt.
+    /// Dials one of the peer's addresses, and checks the peer's versions. `attempt` selects the address, round-robin.
     pub(super) async fn connect(
         &self,
         shared: &Shared,

@@ -22,10 +22,10 @@ pub enum Received {
     Message(Message),
     /// The first frame of a snapshot transfer, with raft's `MsgSnapshot`.
     Snapshot(Message),
-    /// A frame with a peer's request or response: the number of its kind, and its undecoded body.
+    /// A frame with a peer's request or response: the request's kind or the response's status (0: success), and the body.
     Request(u8, Bytes),
     Ping(Bytes),
-    /// A valid frame whose content is not kept. Holds the number of its kind, or for a HELLO that of the connection's purpose.
+    /// A valid frame without its content. Holds the frame's kind as a number; for a HELLO, the connection's purpose instead.
     Other(u8),
 }
 

@@ -27,7 +27,7 @@ impl MessageQueue {
         let bytes = size(&message);
         let mut messages = self.messages.borrow_mut();
         let is_full = messages.len() >= messages_max || self.bytes.get() + bytes > bytes_max;
-        // An empty queue takes any message, also one that is larger than the limit.
+        // An empty queue takes any message, even one that is larger than `bytes_max`.
         if is_full && !messages.is_empty() {
             return false;
         }
@@ -55,7 +55,7 @@ impl MessageQueue {
     }
 }
 
-/// Approximate size of a message in a frame.
+/// Approximate bytes of a raft message in a frame.
 fn size(message: &Message) -> usize {
     let data = |entry: &Entry| entry.data.len() + entry.context.len() + 32;
     64 + message.context.len() + message.entries.iter().map(data).sum::<usize>()

@@ -42,7 +42,7 @@ impl Logged {
     }
 }
 
-/// The cause and remedy of a TLS error on a connection to another member.
+/// The cause and remedy of a TLS error on a connection to another member. `None` if `error` is not from TLS.
 pub(super) fn explain_outgoing(error: &io::Error) -> Option<String> {
     let failure = Failure::of(error)?;
     let remedy = match &failure.0 {
@@ -74,7 +74,7 @@ pub(super) fn explain_outgoing(error: &io::Error) -> Option<String> {
     Some(format!("{failure} ({remedy})"))
 }
 
-/// The cause and remedy of a TLS error on an incoming connection to this member's peer address.
+/// The cause and remedy of a TLS error on an incoming connection to the peer address. `None` if `error` is not from TLS.
 pub(super) fn explain_incoming(error: &io::Error) -> Option<String> {
     let failure = Failure::of(error)?;
     let remedy = match &failure.0 {

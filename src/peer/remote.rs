@@ -28,11 +28,11 @@ pub(super) struct Remote {
     pub(super) bulk: MessageQueue,
     pub(super) requests: Requests,
     pub(super) traffic: Rc<RefCell<PeerTraffic>>,
-    /// When the current control connection to the peer was made.
+    /// When the current control connection to the peer was made. `None` while there is none.
     pub(super) outgoing_since: Cell<Option<Instant>>,
-    /// When the current control connection from the peer was made.
+    /// When the current control connection from the peer was made. `None` while there is none.
     pub(super) incoming_since: Cell<Option<Instant>>,
-    /// The protocol versions that the peer's release understands, as sent on its last connection.
+    /// The protocol versions that the peer's release understands, from its last handshake. `None` before the first one.
     pub(super) understood: Cell<Option<Range>>,
     pub(super) priority: Cell<u32>,
     /// The peer was removed. Its connections end when everything in the queues is written.
@@ -69,7 +69,7 @@ impl Remote {
         self.understood.get().is_some_and(|range| range.highest.has(Feature::FileSnapshots))
     }
 
-    /// Queues a message, or drops it if the queue is full. False if an append was dropped.
+    /// Queues a raft message, or drops it if the queue is full. Returns false only if it dropped a `MsgAppend`.
     pub(super) fn send(&self, shared: &Shared, message: Message) -> bool {
         // Send even an empty `MsgAppend` on the connection for entries (`bulk`), so that it cannot overtake earlier appends.
         let is_append = message.get_msg_type() == MessageType::MsgAppend;
@@ -84,7 +84,7 @@ impl Remote {
         !is_append
     }
 
-    /// Raft messages that wait for a connection with this purpose.
+    /// The queue of raft messages for the connection with `purpose`. `None` if that connection carries no raft messages.
     pub(super) fn queue(&self, purpose: Purpose) -> Option<&MessageQueue> {
         match purpose {
             Purpose::Control => Some(&self.control),
@@ -120,7 +120,7 @@ impl Remote {
         Ok(())
     }
 
-    /// Since when there are control connections in both directions.
+    /// Since when there are control connections both to and from the peer. `None` while either is missing.
     pub(super) fn connected_since(&self) -> Option<Instant> {
         Some(self.outgoing_since.get()?.max(self.incoming_since.get()?))
     }

@@ -41,7 +41,7 @@ pub struct Options {
     pub seed: u64,
     /// Time between two pings on a connection.
     pub ping_interval: Duration,
-    /// A connection for raft messages is closed if the peer sends nothing for this long.
+    /// A connection for raft messages or requests is closed if no frame arrives from the peer for this long.
     pub silence_max: Duration,
     /// A connection ends if the peer reads nothing for this long.
     pub stall_max: Duration,
@@ -87,7 +87,7 @@ pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Bytes, String>>>>;
 pub trait Handler {
     /// Handles a raft message that was received from a peer and validated.
     fn message(&self, message: Message);
-    /// Messages to `peer` were dropped.
+    /// Called when the connection for entries to `peer` fails, or an append to it is dropped because the queue is full.
     fn unreachable(&self, peer: MemberId);
     /// Responds to a request. `from` is `None` if it comes from a process that is not a member. The future is dropped when
     /// the connection ends.
@@ -142,8 +142,8 @@ impl Shared {
         frame::put(out, Kind::Ping, |out| out.extend_from_slice(&now.to_le_bytes()));
     }
 
-    /// Checks whether this member can talk to `peer`, whose release understands `other`. The error is a text for both sides.
-    /// `peer` is 0 if it is not a member.
+    /// Checks that the versions of `peer` (`other`) reach the cluster version and overlap with this member's. The error is a text
+    /// that both sides log. `peer` is 0 if it is not a member.
     pub(super) fn check_versions(&self, peer: MemberId, other: Range) -> Result<(), String> {
         let (own, required) = (self.options.understood, self.required.get());
         if other.highest >= required && own.common(other).is_some() {

@@ -1,6 +1,6 @@
 //! The receiving end of a snapshot transfer. If the connection breaks, it waits for the sender's next one and continues there.
 //!
-//! Another transfer ends the one before: the former leader may hang, and the majority may need this member.
+//! A new transfer aborts the one under way: the former leader may hang, and the majority may need this member.
 
 mod accept;
 
@@ -24,7 +24,7 @@ use super::transfer::Transfer;
 struct Link {
     reader: Reader,
     writer: Writer,
-    /// The number of the next chunk on this connection.
+    /// Position in the whole snapshot, counted in chunks from 0, of the next chunk that arrives on this connection.
     next: u64,
 }
 

@@ -82,7 +82,7 @@ impl Transport {
         }
     }
 
-    /// Serves an accepted connection. With an `objection` it is refused, with that text.
+    /// Serves a connection to the peer port in a new task. If `objection` is set, refuses the handshake with that text.
     pub fn serve(&self, stream: Stream, objection: Option<String>) {
         let (shared, peers) = (Rc::clone(&self.shared), Rc::clone(&self.peers));
         runtime::spawn_local(incoming::serve(shared, peers, stream, objection)).detach();
@@ -103,7 +103,7 @@ impl Transport {
     /// Sends a request to a member, and waits for the response.
     ///
     /// # Errors
-    /// Fails with a [`RequestError`] if there is no response.
+    /// Fails with a [`RequestError`] if there is no response, or if the member responds with an error.
     pub async fn request(
         &self,
         to: MemberId,
@@ -162,7 +162,7 @@ impl Transport {
         self.peers.get(peer).is_some_and(|peer| peer.outgoing_since.get().is_some())
     }
 
-    /// The `--leader-priority` of a connected peer.
+    /// The `--leader-priority` that `peer` sent last. 0 if the peer is unknown or was never reached.
     pub fn priority(&self, peer: MemberId) -> u32 {
         self.peers.get(peer).map_or(0, |peer| peer.priority.get())
     }
@@ -199,7 +199,7 @@ async fn wait_for_flush(interval: Duration, is_flushed: impl Fn() -> bool) {
 /// `identity`.
 ///
 /// # Errors
-/// Fails with a [`RequestError`] if there is no response.
+/// Fails with a [`RequestError`] if there is no response, or if the member responds with an error.
 pub async fn request_once(
     address: &Address,
     identity: Option<&Identity>,

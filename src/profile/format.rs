@@ -24,7 +24,7 @@ pub(super) struct Profile {
     pub(super) duration_nanos: i64,
     #[prost(message, optional, tag = "11")]
     pub(super) period_type: Option<ValueType>,
-    /// CPU time between two samples.
+    /// CPU time between two samples, in nanoseconds.
     #[prost(int64, tag = "12")]
     pub(super) period: i64,
 }

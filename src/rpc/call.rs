@@ -18,9 +18,9 @@ use crate::auth::Secret;
 pub struct Client {
     /// The client's address. `None` for a unix socket, or if the connection has ended.
     pub address: Option<SocketAddr>,
-    /// The common name of the client's certificate, which was verified during the TLS handshake.
+    /// The common name of the client's verified TLS certificate. `None` if no certificate names a user.
     pub common_name: Option<Arc<str>>,
-    /// The number of the connection on its shard.
+    /// The id of the client's connection, unique within its shard.
     pub connection: u64,
 }
 

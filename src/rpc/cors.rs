@@ -13,7 +13,7 @@ impl Origins {
         Self(if list.iter().any(|origin| origin == "*") { Vec::new() } else { list })
     }
 
-    /// The value of `Access-Control-Allow-Origin` for a request. As in etcd, it is `*` if all origins are allowed.
+    /// `Access-Control-Allow-Origin` for a request: `*` if all origins are allowed, as in etcd. `None` if its origin is not.
     fn allowed(&self, request: &HeaderMap) -> Option<HeaderValue> {
         if self.0.is_empty() {
             return Some(HeaderValue::from_static("*"));

@@ -171,7 +171,7 @@ impl Calls {
         took
     }
 
-    /// The number of calls of all methods.
+    /// The number of calls that have started on this shard, over all methods.
     pub fn started_in_all(&self) -> u64 {
         self.methods.iter().map(|method| method.started.get()).sum()
     }

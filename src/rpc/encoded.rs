@@ -8,7 +8,7 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 pub struct Encoded(BytesMut);
 
 impl Encoded {
-    /// gRPC's frame head: a compression flag and the length, big-endian.
+    /// Bytes of gRPC's frame head: a compression flag and the message's length, big-endian.
     pub const HEAD_BYTES: usize = 5;
     /// Bytes to reserve before a protobuf field's content, for gRPC's frame head and the field's tag and length.
     pub const FIELD_HEAD_BYTES: usize = 24;

@@ -1,4 +1,4 @@
-//! The one wrapper of a reply. It forwards every method, and shows each step of the call to a [`Layer`].
+//! Wraps the reply of a gRPC call. The wrapper forwards every method, and shows each step of the call to a [`Layer`].
 
 use std::task::{Context, Poll};
 

@@ -3,7 +3,7 @@
 //! - A [`Service`] takes a [`Call`] or an HTTP request. The [`Scope`] of an address decides which requests it gets.
 //! - The response to a call goes to its [`Reply`]: an [`Encoded`] message, a [`ReplyStream`], or a [`Status`].
 //! - `layer` wraps a reply, to follow the call or to add its user. `observed` is the layer of the audit log and of traces.
-//! - [`gateway`] translates JSON requests to calls. [`cors`] and `hosts` check where HTTP requests come from.
+//! - [`gateway`] translates JSON requests to calls. [`cors`] and `hosts` check the origin and host of HTTP requests.
 //! - [`slow`] logs slow calls, and `counters` counts all calls.
 
 pub(crate) mod body;

@@ -52,7 +52,7 @@ pub trait Respond {
     }
     /// The user that makes the request. `None` while authentication is disabled, and for requests of the member itself.
     fn proven(&self) -> Option<&Proven>;
-    /// The authenticated user of the request, if there is one.
+    /// The authenticated user of the request. `None` while authentication is disabled, and for requests of the member itself.
     fn caller(&self) -> Option<&Caller> {
         self.proven().map(|proven| &proven.caller)
     }
@@ -77,7 +77,7 @@ pub trait Reply: Respond {
     fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()>;
     /// Whether so many bytes are queued for the client's connection that a large response has to wait.
     fn congested(&self) -> bool;
-    /// The user for a read's permission check, with the auth revision of its token, or with `revision` if it has none.
+    /// The user for a read's permission check, with its token's auth revision, else `revision`. `None` without authentication.
     fn reader(&self, revision: u64) -> Option<Caller> {
         let Proven { caller, is_at_revision } = self.proven()?;
         let revision = if *is_at_revision { caller.revision } else { revision };

@@ -52,7 +52,7 @@ pub fn method_not_allowed(allowed: &'static str) -> Response<Bytes> {
     response
 }
 
-/// Adds the id of the cluster to a response.
+/// Adds the header `x-etcd-cluster-id` to a response.
 pub fn add_cluster<B>(cluster: ClusterId, response: &mut Response<B>) {
     let cluster = HeaderValue::from_str(&cluster.to_string());
     let cluster = cluster.expect("invariant: hexadecimal digits are valid in a header");

@@ -158,7 +158,7 @@ pub struct Details {
     content: String,
     /// etcd's log field `request count`: 1 for a put, 0 for a range or a deletion, `None` for other requests.
     request_count: Option<i64>,
-    /// Number of keys in the range that was read.
+    /// Number of keys in the range that was read. `None` if it is unknown, or the request is not a `Range`.
     response_count: Option<i64>,
     response_bytes: Option<usize>,
     stages: Option<Stages>,

@@ -54,7 +54,7 @@ impl<T: Send + 'static> ReceivingEnd<T> {
     }
 }
 
-/// Sends messages. Once the receiver has gone, they are dropped.
+/// Sends messages to another executor. They are discarded once the receiver was dropped.
 pub struct Sender<T: Send>(Either<ConnectedSender<T>, mpsc::Sender<T>>);
 
 impl<T: Send> Sender<T> {

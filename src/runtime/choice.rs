@@ -84,7 +84,7 @@ impl From<io::Error> for NoRing {
     }
 }
 
-/// The sysctl `kernel.io_uring_disabled`, unless it is 0: 1 forbids io_uring to most processes, 2 to all.
+/// The sysctl `kernel.io_uring_disabled`: 1 forbids io_uring to most processes, 2 to all. `None` if it is 0 or unreadable.
 fn switched_off() -> Option<u8> {
     let value = fs::read_to_string("/proc/sys/kernel/io_uring_disabled").ok()?;
     value.trim().parse().ok().filter(|value| *value != 0)
@@ -94,7 +94,7 @@ fn switched_off() -> Option<u8> {
 #[derive(Debug)]
 pub struct Choice {
     pub io: Io,
-    /// Why this process cannot use io_uring. `None` if it does, or if io_uring was not tried.
+    /// Why this process cannot use io_uring. `None` if it uses io_uring, or has not tried to.
     obstacle: Option<NoRing>,
 }
 
@@ -129,7 +129,7 @@ static CHOICE: OnceLock<Choice> = OnceLock::new();
 /// Call it before the first executor is made: a choice is final.
 ///
 /// # Errors
-/// io_uring is wanted, and cannot be had.
+/// `wanted` is io_uring, which this process cannot use.
 pub fn choose(wanted: Option<Io>, executors: usize) -> Result<(), NoRing> {
     let chosen = match wanted {
         None => Choice::best(executors),

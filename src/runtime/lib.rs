@@ -1,7 +1,7 @@
 //! Executors, and what their tasks wait for: timers, sockets, channels between shards, blocking work and files.
 //!
-//! There are two kinds of executors ([`Io`]): glommio's on io_uring, and tokio's current-thread executor on epoll where a ring
-//! cannot be had. A process chooses once ([`choose`]). The types here are enums over both.
+//! There are two kinds of executors ([`Io`]): glommio's on io_uring, and tokio's current-thread executor on epoll where io_uring
+//! is unavailable. A process chooses once ([`choose`]). The types here are enums over both.
 //!
 //! | modules | what they do |
 //! |---|---|

@@ -45,7 +45,7 @@ impl TrialRing {
         Ok(operations.iter().all(|operation| probe[2 + *operation as usize][1] & supported != 0))
     }
 
-    /// Calls `io_uring_enter`, which returns at once.
+    /// Tests whether `io_uring_enter` is allowed, without waiting. Returns the number of submitted requests, which is 0.
     pub(super) fn enter(&self) -> io::Result<u32> {
         // SAFETY: no request is submitted.
         Ok(unsafe { io_uring::io_uring_enter(&self.0, 0, 0, IoringEnterFlags::empty()) }?)

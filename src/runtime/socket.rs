@@ -106,7 +106,7 @@ impl TcpStream {
         crate::unix::connect_unix(path).map(Self::from)
     }
 
-    /// Waits for bytes, and copies them without taking them. 0 is the end of the stream.
+    /// Waits for bytes, and copies them to `buffer` without consuming them. Returns their number, which is 0 at EOF.
     pub async fn peek(&self, buffer: &mut [u8]) -> io::Result<usize> {
         match &self.0 {
             Stream::Uring(stream) => Ok(stream.peek(buffer).await?),

@@ -1,4 +1,4 @@
-//! Threads for work that would stop an executor: reading pages from the disk, calls to files, and long computations.
+//! Threads for work that would block an executor: reading pages from the disk, file operations, and long computations.
 //!
 //! A page fault blocks its thread, so several threads let the disk read several pages at once. They start when work finds
 //! none idle, and may run on any of the member's CPUs.
@@ -15,7 +15,7 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tokio::sync::oneshot;
 use urd_base::thread::{self, Output};
 
-/// Added to the nice value of a background thread, which then gets a third of a CPU that a shard keeps busy.
+/// Added to the nice value of a background thread. On a CPU that it shares with a busy shard, it gets a quarter of the time.
 const BACKGROUND_NICE: i32 = 5;
 const NICE_MAX: i32 = 19;
 
@@ -154,14 +154,14 @@ impl Drop for Pool {
     }
 }
 
-/// Lets the calling thread run on any of `cpus`. After an error it stays where it was.
+/// Sets the calling thread's CPU affinity to `cpus`. After an error the affinity is unchanged.
 pub fn place(cpus: &[usize]) -> io::Result<()> {
     let mut set = CpuSet::new();
     cpus.iter().for_each(|&cpu| set.set(cpu));
     Ok(sched_setaffinity(None, &set)?)
 }
 
-/// Runs `work` on any of `cpus`, so that threads which it starts do not share the CPU to which the caller is pinned.
+/// Runs `work` on this thread with its affinity widened to `cpus`, so that threads which `work` starts are not pinned.
 pub fn unpinned<T>(cpus: &[usize], work: impl FnOnce() -> T) -> T {
     let before = sched_getaffinity(None).ok().filter(|_| place(cpus).is_ok());
     let result = work();

@@ -122,7 +122,7 @@ pub(super) struct Timers {
     waiting: RefCell<BTreeMap<(Instant, u64), Waker>>,
     last_id: Cell<u64>,
     alarm: Polled<OwnedFd>,
-    /// When the timerfd expires. Dropping a timer does not re-arm the timerfd, so cancelling a timeout costs no system call.
+    /// When the timerfd expires; `None` if it is not armed. Dropping a timer does not re-arm it, which saves a system call.
     rings_at: Cell<Option<Instant>>,
     /// Whether a timer expires within [`SOON`], so that the timers are checked without waiting for the timerfd.
     is_due: Cell<bool>,

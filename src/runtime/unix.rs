@@ -49,7 +49,7 @@ fn device_and_inode(path: &Path) -> io::Result<(u64, u64)> {
 /// Listens on a unix socket. Replaces the file if the process that listened there has ended.
 ///
 /// # Errors
-/// `AddrInUse` if another process listens there; `AlreadyExists` if the file is not a socket; and errors of the system.
+/// `AddrInUse` if a process listens there or the directory is locked, `AlreadyExists` for a file of another type, I/O errors.
 pub fn bind_unix(path: &Path) -> io::Result<(OwnedFd, SocketFile)> {
     // Lock the socket's directory, so that two processes that start at the same time cannot replace each other's socket.
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());

@@ -25,7 +25,7 @@
 //! 1. A signal sets a flag, which the log shard sees within a tick.
 //! 2. It stops accepting connections, and all shards drain: they refuse new calls and answer those in flight.
 //! 3. Each shard reports when its connections are closed, or its time for that is over.
-//! 4. The log shard saves the remaining TTLs of leases, hands leadership over, and writes a checkpoint. When no request and no
+//! 4. The log shard saves the remaining TTLs of leases, transfers leadership, and writes a checkpoint. When no request and no
 //!    write is left, it closes the log, and the process exits with 0.
 
 pub mod data_dir;

@@ -32,7 +32,7 @@ impl Window {
         true
     }
 
-    /// Restores the receive window to its full size once half of it is used. Returns the increment for the `WINDOW_UPDATE`.
+    /// Restores the receive window to its full size. Returns the increment for `WINDOW_UPDATE`, `None` if less than half is used.
     pub(super) fn refill(&mut self) -> Option<u32> {
         if self.left > self.size / 2 {
             return None;
@@ -60,7 +60,7 @@ pub(super) struct IncomingRequest {
     pub(super) target: Option<Target>,
     pub(super) body: Assembler,
     pub(super) window: Window,
-    /// Bytes of the body that `content-length` has announced and that have not arrived.
+    /// Bytes of the body that `content-length` has announced and that have not arrived. `None` without that header.
     pub(super) announced: Option<u64>,
     /// For a streaming request: the received messages that the service has not read yet.
     pub(super) messages: Option<Deframer>,
@@ -85,7 +85,7 @@ pub(super) struct Response {
     pub(super) pending: VecDeque<Bytes>,
     /// Bytes that the service still has to supply of a message that it sends in parts.
     pub(super) missing: usize,
-    /// The end of the response, which is written after the pending data.
+    /// The end of the response, which is written after the pending data. `None` if no end waits to be written.
     pub(super) end: Option<End>,
     /// The stream is queued for its turn to send, in [`Session::ready`](super::session::Session::ready).
     pub(super) listed: bool,

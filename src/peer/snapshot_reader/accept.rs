@@ -1,4 +1,4 @@
-//! Begins or continues a transfer on a new connection.
+//! Begins or resumes receiving a snapshot on a new connection.
 
 use std::rc::Rc;
 
@@ -12,7 +12,7 @@ use crate::peer::remote::Remote;
 use crate::peer::shared::Shared;
 use crate::peer::transfer::Transfer;
 
-/// Bytes of a snapshot's first frame, which describes it.
+/// Most bytes in the body of a snapshot transfer's first frame, which describes the snapshot.
 const PEER_SNAPSHOT_HEADER_BYTES_MAX: usize = 1 << 20;
 
 /// Serves a peer's incoming snapshot connection: begins to receive a snapshot, or resumes the newest one after a lost connection.

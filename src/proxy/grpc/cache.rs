@@ -26,7 +26,7 @@ const WRITES_MAX: usize = 256;
 /// The key of a cached response: the client's token and the encoded request.
 type Key = (Option<Bytes>, Bytes);
 
-/// One key if `end` is empty, or the keys from `begin` to `end`. An end of one zero byte means all later keys.
+/// The key `begin` if `end` is empty, else the keys in `begin..end`. An `end` of one zero byte means no upper bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Span {
     begin: Bytes,
@@ -70,7 +70,7 @@ pub(super) struct Cache {
 pub(super) struct Read {
     key: Key,
     span: Span,
-    /// The number of writes through the proxy when the read began, to find later ones that may make its response stale.
+    /// The count of key ranges written through the proxy when the read began. Later writes may make its response stale.
     written: u64,
 }
 
@@ -160,7 +160,7 @@ fn written(method: Method, message: &Bytes) -> Vec<Span> {
                 of_txn(txn, &mut spans);
             }
         }
-        // Invalidate the whole cache for requests whose written keys the proxy does not know.
+        // Treat all keys as written: these requests do not name the keys that they write, or cost too much to decode.
         Method::Txn
         | Method::LeaseRevoke
         | Method::Lock

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Listeners, TLS, HTTP/2 and gRPC are the same as in a member (`net`). Requests and responses are forwarded as bytes, with the
-//! caller's token. There are two threads: an executor for clients, and the client's thread for the cluster.
+//! caller's token. There are two threads: one serves the proxy's clients, the other talks to the cluster.
 
 mod cache;
 mod lease;
@@ -38,7 +38,7 @@ use crate::system::certificate::own_certificate;
 pub use self::settings::{Resolver, Settings};
 
 pub struct GrpcProxy {
-    /// Purpose and address of each listener, and whether it uses TLS.
+    /// For each listener: the services that it offers, its address, and whether it uses TLS.
     pub listeners: Vec<(Scope, SocketAddr, bool)>,
     pub tls: tls::Settings,
     /// Set if the proxy creates a self-signed certificate (`--auto-tls`).

@@ -1,4 +1,4 @@
-//! Streams that are passed on without sharing.
+//! Forwards streaming calls one to one: each gets its own stream to the cluster.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -58,7 +58,7 @@ enum Next {
 
 struct Passing {
     responses: Responses<Raw>,
-    /// Sends the caller's requests to the cluster. `None` after the last one.
+    /// Sends the client's requests to the cluster. `None` once the client has sent its last request.
     requests: Option<Requests<Raw>>,
 }
 

@@ -142,7 +142,7 @@ impl Drop for Written<'_> {
     }
 }
 
-/// The revision in the header of a response. If there is a header, it is the first field.
+/// The revision in the header of an encoded response. `None` if the first field is not a `ResponseHeader`.
 fn revision(response: &Bytes) -> Option<i64> {
     let rest = response.strip_prefix(&[0x0a])?;
     let header = ResponseHeader::decode_length_delimited(rest).ok()?;

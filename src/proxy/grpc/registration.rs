@@ -22,7 +22,7 @@ use crate::rpc::{Code, Method, Status};
 /// Pause before the proxy tries again to register its address under `--resolver-prefix`.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Keeps this proxy's key under `--resolver-prefix`, and writes it again after an error or an expired lease.
+/// Keeps this proxy registered under `--resolver-prefix`: writes its key again after an error or an expired lease.
 pub(super) async fn register(proxy: Rc<Proxy>, resolver: Resolver) {
     loop {
         match keep_registered(&proxy, &resolver).await {

@@ -1,7 +1,7 @@
 //! The users of known tokens, so that clients of one user can share a watch.
 //!
 //! The proxy knows a token's user if the user has requested the token through this proxy. Only the cluster knows whether the
-//! token is still valid and what the user may read, so it checks each client that joins a watch.
+//! token is still valid and what the user may read, so the cluster checks each client that joins a watch.
 
 use std::collections::{BTreeMap, VecDeque};
 

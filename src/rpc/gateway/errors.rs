@@ -1,6 +1,6 @@
 //! gRPC statuses as HTTP responses.
 //!
-//! The HTTP status is that of etcd 3.7. The body has the fields of all versions, so that clients of any version find
+//! The HTTP status is as in etcd 3.7. The body has the fields of all versions, so that clients of any version find
 //! theirs: etcd 3.6 and later write `code` and `message`. Older versions repeat the message as `error`, and in a stream
 //! they write `grpc_code`, `http_code` and `http_status`.
 

@@ -126,7 +126,7 @@ impl Writer {
         Ok(Some(head_bytes))
     }
 
-    /// Writes the next part of a `bytes` field, of which `missing` bytes are left, as base64. Returns the bytes used.
+    /// Writes base64 for a `bytes` field with `missing` bytes left. Returns the bytes used of `input`; `None` if it needs more.
     fn write_bytes(&mut self, input: &[u8], missing: usize, json: &mut Vec<u8>) -> Option<usize> {
         let is_last = input.len() >= missing;
         let taken = if is_last { missing } else { input.len() / 3 * 3 };

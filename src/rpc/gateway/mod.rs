@@ -53,7 +53,7 @@ pub struct Settings<'a> {
     pub is_auth_enabled: bool,
 }
 
-/// Whether a request is for the gateway. `OPTIONS` is not: plain HTTP answers it.
+/// Whether a request is for the JSON gateway. `OPTIONS` requests are not: the handler of plain HTTP answers them.
 #[must_use]
 pub fn is_ours(method: &HttpMethod, path: &str) -> bool {
     relative(path).is_some() && method != HttpMethod::OPTIONS

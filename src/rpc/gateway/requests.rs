@@ -14,7 +14,7 @@ use crate::fair::{Held, Level, Memory};
 use crate::rpc::body::Body;
 use crate::rpc::status::{Status, too_large};
 
-/// Bytes of an incomplete request that a stream may hold while memory is scarce.
+/// Most bytes of an incomplete JSON request that a stream may buffer under severe memory pressure (`Level::Scarce`).
 const SCARCE_BYTES_MAX: usize = 256 * 1024;
 
 /// Splits an HTTP body into the JSON objects of a request stream.
@@ -43,7 +43,7 @@ impl Requests {
         }
     }
 
-    /// The next request's message. `None` after the last one, and after an error.
+    /// The stream's next request, converted to protobuf. `None` after the last one, and after an error.
     pub(super) fn poll_next(
         &mut self,
         context: &mut Context<'_>,

@@ -143,7 +143,7 @@ impl Reader<'_> {
         self.peek() == Some(b'n')
     }
 
-    /// The next byte after white space.
+    /// Skips white space, and returns the next byte without consuming it. `None` at the end of the JSON.
     fn peek(&mut self) -> Option<u8> {
         let is_space = |byte: &&u8| matches!(byte, b' ' | b'\t' | b'\n' | b'\r');
         self.at += self.json[self.at..].iter().take_while(is_space).count();

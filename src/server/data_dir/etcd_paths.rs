@@ -24,7 +24,7 @@ pub fn has_log(directory: &Path) -> bool {
     names(directory).any(|name| name.ends_with(".wal"))
 }
 
-/// The path of `member/snap` or `member/wal`, if it holds data that etcd wrote.
+/// The path of `member/snap` or `member/wal`, whichever holds data that etcd wrote. `None` if neither does.
 pub fn data(data_dir: &Path) -> Option<PathBuf> {
     let member = data_dir.join(MEMBER);
     let (snap, log) = (member.join("snap"), member.join("wal"));
@@ -56,8 +56,7 @@ pub fn block_etcd(data_dir: &Path) -> io::Result<()> {
     fs::create_dir_all(data_dir.join(MEMBER).join("snap/.touch"))
 }
 
-/// Creates the missing paths that scripts for etcd expect under `member/`. Nothing is synced, since each start creates them
-/// again.
+/// Creates the missing paths that scripts for etcd expect under `member/`. Syncs nothing: each start creates them again.
 pub fn fill(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
     if data(data_dir).is_some() {
         return Ok(());

@@ -5,7 +5,7 @@
 //! 3. The other files are renamed into `member.moving`, which then becomes `member/urd`.
 //! 4. Symbolic links take the former places. The link for `identity.json` comes last, and replaces the marker.
 //!
-//! An earlier release runs on the moved directory through the links, so a member goes back without another step. The caller
+//! An earlier release runs on the moved directory through the links, so a downgrade needs no further step. The caller
 //! holds the lock of earlier releases, which stays in the data directory.
 
 use std::fs;
@@ -97,7 +97,7 @@ fn outward(name: &str) -> PathBuf {
     Path::new("../..").join(name)
 }
 
-/// Whether `inner` is `path`, or lies in it.
+/// Whether `inner` is `path` or lies in it, with symlinks resolved. False for `None`, and if either path does not exist.
 pub fn contains(path: &Path, inner: Option<&Path>) -> bool {
     let inner = inner.and_then(|inner| fs::canonicalize(inner).ok());
     inner.zip(fs::canonicalize(path).ok()).is_some_and(|(inner, path)| inner.starts_with(path))

@@ -65,12 +65,12 @@ pub(in crate::server) fn bind(
     replace(log, OWNER, &[new.token, new.data_dir].join(&b'\n'))
 }
 
-/// Whether the log was written for a member in `data_dir`.
+/// Whether the file `.owner` in the WAL directory `log` names `data_dir` as its member's data directory.
 pub(in crate::server) fn is_from(log: &Path, data_dir: &Path) -> bool {
     owner(log).is_some_and(|owner| owner.data_dir == absolute(data_dir))
 }
 
-/// Refuses a directory for a new log if it has the log of another data directory.
+/// Checks that the WAL directory `log` can take a new log: fails if it has one that is not marked as belonging to `data_dir`.
 pub(in crate::server) fn check_free(log: &Path, data_dir: &Path) -> Result<(), DataDirError> {
     if has_log(log) && !is_from(log, data_dir) {
         return Err(DataDirError::LogWithoutIdentity(log.to_owned()));
@@ -92,7 +92,7 @@ pub(in crate::server) fn check(state: &Path, log: &Path) -> Result<(), DataDirEr
 /// Checks for an offline tool that the directory `log` has the write-ahead log of the member whose files are in `state`.
 ///
 /// # Errors
-/// The directory has no log, or that of another member.
+/// The directory has no log, or another member's log.
 pub fn check_given(state: &Path, log: &Path) -> Result<(), DataDirError> {
     let (directory, default) = (log.to_owned(), log_dir(state, None));
     if token(state).is_some() && !has_log(&directory) {

@@ -59,7 +59,7 @@ impl CompactionHashes {
         sender
     }
 
-    /// The `HashKV` result that was saved when the store was compacted at `revision`. Only recent compactions have one.
+    /// The `HashKV` result saved for the compaction at `revision`. `None` unless that compaction is recent and has been hashed.
     pub fn get(&self, revision: i64) -> Option<HashKv> {
         lock(&self.hashes).iter().find(|hash| hash.revision == revision).copied()
     }

@@ -68,7 +68,7 @@ async fn run(comparer: Comparer, stop: Stop, which: Which, interval: Duration) {
     }
 }
 
-/// Compares the members' hashes of `revision`, and has those that differ repaired or flagged as CORRUPT. True if all responded.
+/// Compares the members' hashes at `revision`; one that differs is repaired or flagged CORRUPT. True if all could be compared.
 async fn compare(comparer: &Comparer, stop: &Stop, view: &View, revision: i64) -> bool {
     let Comparer { shard, transport, .. } = comparer;
     let Some(poll) = divergence::poll(comparer, view, revision).await else {

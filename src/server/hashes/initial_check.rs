@@ -3,7 +3,7 @@
 //! etcd compares before raft starts, so members that start together compare nothing. Here the check runs beside raft, and waits
 //! for a majority. It compares the data that the start has found. If the other members have compacted that revision or lack it,
 //! it compares again once this member has caught up. If a majority has the same other data, the member replaces its own.
-//! Otherwise it ends unless more members have its data than other data.
+//! Otherwise the process exits, unless more members agree with this one, itself included, than differ from it.
 
 use std::cmp::Ordering;
 use std::rc::Rc;

@@ -72,8 +72,8 @@ pub fn open(
     urls.iter().filter(|url| url.is_encrypted() || !has_twin(url)).map(open).collect()
 }
 
-/// Binds an address. If it is in use, waits for a while: the kernel closes the listener of a killed process only after it has
-/// removed the io_uring of that process.
+/// Binds an address, and retries for a while if it is in use: the kernel closes a killed process's listener only after it has
+/// removed that process's io_uring. The outer error means that a signal has stopped the start.
 fn bind(
     address: &ListenAddress,
     config: &Config,

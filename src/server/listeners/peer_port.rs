@@ -130,7 +130,7 @@ async fn in_time<T>(work: impl Future<Output = T>) -> Option<T> {
     runtime::within(limits::PEER_HANDSHAKE_TIMEOUT, work).await
 }
 
-/// The protocol of a connection; `None` if it ends before its fourth byte.
+/// Detects a connection's protocol by peeking at its first four bytes. `None` if it fails, or ends without any byte.
 async fn recognize(stream: &TcpStream) -> Option<Protocol> {
     let mut bytes = [0; PROTOCOL_BYTES];
     loop {

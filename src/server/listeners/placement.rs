@@ -1,8 +1,8 @@
 //! Chooses the shard for a new connection.
 //!
 //! A put on the log shard needs no message between threads, so a few connections are faster there. More connections are spread
-//! over all shards. The log shard gets fewer of them, since it also drives raft, the log and the store. Among many
-//! shards it gets no more.
+//! over all shards. The log shard gets fewer of them, since it also drives raft, the log and the store. From four
+//! shards on, it gets only those first few.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -11,7 +11,7 @@ use urd_base::limits;
 /// While fewer connections than this are open, new ones go to the log shard.
 const FEW_CONNECTIONS: usize = 4;
 
-/// A connection on the log shard counts 5/4 of one on another shard, because the log shard also runs raft.
+/// Weight of a connection on the log shard, where one on another shard weighs 4: the log shard also runs raft.
 const LOG_SHARD_WEIGHT_QUARTERS: usize = 5;
 
 /// The number of open connections of each shard, the log shard's first.

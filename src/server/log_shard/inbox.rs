@@ -28,7 +28,7 @@ pub struct Inbox {
     pub snapshot_outcome: RefCell<Option<oneshot::Sender<Result<(), String>>>>,
     /// The log's last index and the window's bytes after the last pass. The sender of a snapshot computes its pauses from them.
     pub log: Cell<(Index, usize)>,
-    /// The durable end of each segment of the log, as of the last heartbeat.
+    /// The durable end of each segment of the log, as of the last raft tick.
     pub log_parts: RefCell<Vec<urd_wal::Position>>,
     pub prefetcher: Prefetcher,
 }

@@ -49,7 +49,7 @@ use crate::server::tasks::{auto_compaction, member_reports, migration, publish, 
 use crate::system::memory_pressure::Prefetcher;
 use crate::system::stop::Stop;
 
-/// The index at which a new cluster's store begins, before any entry.
+/// The raft index at which a new cluster's store begins, before any entry.
 const FIRST_STATE: Index = Index(1);
 
 /// The inputs of the log shard's thread, such as configuration and listeners, prepared before any executor starts.

@@ -5,8 +5,8 @@
 //!
 //! A snapshot shares the disk, the network and both ends' CPUs with writes. So the receiver pauses after each piece as long
 //! as the piece took. The sender sends a chunk when the receiver has written the one before, and then pauses [`PAUSES`] times as
-//! long as that took. It does not pause while nobody writes, or if the entries that follow the snapshot, which are kept
-//! in memory, have used up more of their allowance than is sent of the snapshot ([`Pace`]). Pauses never slow it
+//! long as that took. It does not pause while nobody writes, or while the entries after the snapshot fill their memory
+//! budget faster than the snapshot is sent ([`Pace`]). Pauses never slow it
 //! below [`BYTES_PER_SECOND_MIN`].
 
 use std::cell::Cell;

@@ -95,8 +95,7 @@ impl World for ServerWorld {
         let inbox = Rc::clone(&self.inbox);
         runtime::spawn_local(async move {
             if waiting == Waiting::Thread {
-                // Yield before the log write blocks this thread, so that other tasks first send the queued raft messages to
-                // peers.
+                // Yield before the log write blocks this thread, so that other tasks first send the queued raft messages.
                 futures_lite::future::yield_now().await;
             }
             let begun = Instant::now();
@@ -209,7 +208,7 @@ impl World for ServerWorld {
 
     fn end_snapshot(&self, outcome: Result<(), String>) {
         if let Some(sender) = self.inbox.snapshot_outcome.take() {
-            // Nobody waits for the result of installing the snapshot if the peer that sent it has disconnected.
+            // Ignore a failed send: the task that received the snapshot waits for this outcome until the executor ends.
             sender.send(outcome).ok();
         }
     }

@@ -27,13 +27,13 @@ pub struct Comparer {
 
 /// The members' hashes of one revision.
 pub struct Poll {
-    /// Each member's HashKV at one revision, this member's first. Omits members that lack that revision or do not respond.
+    /// Each member's HashKV, this member's first. Omits peers that are silent, lack the revision, or differ in compaction.
     pub hashes: Vec<(MemberId, u32)>,
-    /// The hash that most voters have.
+    /// The hash that a majority of all voters has. `None` if no hash has such a majority.
     pub majority: Option<u32>,
 }
 
-/// Collects the members' hashes of `revision`. `None` if this member has no hash of it.
+/// Collects the members' hashes of `revision`. `None` if this member cannot hash it, and during a migration from etcd.
 pub async fn poll(comparer: &Comparer, view: &View, revision: i64) -> Option<Poll> {
     let Comparer { shard, transport, hasher } = comparer;
     // Do not compare the members' hashes during a migration from etcd, in which data change without a new revision.

@@ -54,7 +54,7 @@ impl Known {
         self.members.iter().map(record).collect()
     }
 
-    /// Writes `identity.json` again if it is missing or damaged.
+    /// Restores `identity.json` from its copy in the file `members`, if it is missing, damaged or differs from that copy.
     pub fn restore_identity(&self, state_dir: &Path) -> Result<(), DataDirError> {
         match data_dir::read_identity(state_dir) {
             Ok(Some(found)) if found.is_like(&self.identity) => Ok(()),

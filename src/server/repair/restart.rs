@@ -1,7 +1,7 @@
-//! Replaces the process by a new one with the same id and arguments, which repairs the files.
+//! Replaces the process by a new one with the same PID and arguments, which repairs the files.
 //!
 //! A read cannot return from damaged bytes, and a mapped file that is cut short or unreadable raises SIGBUS. So the process
-//! cannot go on. For the data, a restart is a crash. It needs no service manager.
+//! cannot go on. The restart affects the data as a crash does, and needs no service manager.
 
 use std::ffi::c_int;
 use std::fs::File;
@@ -117,7 +117,7 @@ pub fn record(cause: Cause, reason: &str) {
     found.get_or_insert_with(|| reason.to_owned());
 }
 
-/// The description of the first damage that this process has found in its files.
+/// The description of the first damage that this process has found in the member's files. `None` if it has found none.
 pub fn found() -> Option<String> {
     FOUND.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
@@ -168,8 +168,7 @@ fn execute() {
     thread::sleep(LAST_LINES);
     let mut arguments = env::args_os();
     let name = arguments.next().unwrap_or_default();
-    // Restart from the binary's path if it exists. `/proc/self/exe` also works for a replaced binary, but names the process
-    // `exe`.
+    // Prefer the binary's path. `/proc/self/exe` also works for a replaced binary, but names the process `exe`.
     let binary = match env::current_exe() {
         Ok(path) if path.exists() => path,
         Ok(_) => "/proc/self/exe".into(),
@@ -181,7 +180,7 @@ fn execute() {
     thread::sleep(LAST_LINES);
 }
 
-/// Wakes the thread that restarts the process, and blocks for ever. Safe in a signal handler.
+/// Wakes the thread that restarts the process, and blocks for ever. `signal` is 1 after SIGBUS, else 0. Async-signal-safe.
 #[allow(unsafe_code)]
 fn wake(signal: u8) -> ! {
     let pipe: RawFd = WAKE.load(SeqCst);

@@ -1,4 +1,4 @@
-//! A watch at the cluster with a window of its newest events, which all watchers of the same keys share.
+//! A watch at the cluster with a buffer of its newest events, which all watchers of the same keys share.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -30,12 +30,12 @@ pub(super) struct Topic {
     pub(super) prev_kv: bool,
     pub(super) no_put: bool,
     pub(super) no_delete: bool,
-    /// Watchers of different users have different watches, because their permissions differ.
+    /// The user that the watch is for. Different users share no watch, because their permissions differ.
     pub(super) identity: Identity,
 }
 
 impl Topic {
-    /// The request for events from revision `start` on. 0: from now on.
+    /// The request that creates this watch at the cluster, from revision `start` on (0: from now on).
     pub(super) fn request(&self, start: i64) -> WatchCreateRequest {
         let filters = [(self.no_put, FilterType::Noput), (self.no_delete, FilterType::Nodelete)];
         WatchCreateRequest {
@@ -64,7 +64,7 @@ pub(super) struct Batch {
     ends: Vec<(i64, usize)>,
 }
 
-/// The events of a response whose fragments are arriving.
+/// Collects the events of a watch response from the cluster, until its last fragment has arrived.
 #[derive(Default)]
 pub(super) struct Arriving {
     bytes: BytesMut,
@@ -72,7 +72,7 @@ pub(super) struct Arriving {
 }
 
 impl Arriving {
-    /// Encodes events of the cluster for clients.
+    /// Appends `events`, encoded for the proxy's clients and without the prefix of `namespace` in their keys.
     pub(super) fn add(&mut self, events: Vec<Event>, namespace: &Namespace) {
         for mut event in events {
             namespace.strip(event.kv.iter_mut().chain(&mut event.prev_kv));
@@ -168,7 +168,7 @@ impl Feed {
         }
     }
 
-    /// Whether this feed can serve a watcher that needs the events from revision `start` on (0: from now on).
+    /// Whether this shared watch can serve a watcher that needs the events from revision `start` on (0: from now on).
     pub(super) fn has(&self, start: i64) -> bool {
         match (start, self.begin) {
             (0, None) => true,
@@ -183,7 +183,7 @@ impl Feed {
         self.first + self.window.len() as u64
     }
 
-    /// Sequence number of the first buffered batch that has events of revision `start` or later.
+    /// Sequence number of the first buffered batch with events of revision `start` or later, else of the next batch to arrive.
     pub(super) fn find(&self, start: i64) -> u64 {
         self.first + self.window.partition_point(|batch| batch.next() <= start) as u64
     }

@@ -1,15 +1,15 @@
 //! The watchers of the proxy's clients, and the watches at the cluster that they share.
 //!
 //! Watchers of the same [`Topic`] read from one [`Feed`]. Each watcher knows the next revision that it needs. So it can begin
-//! anywhere in a feed's window, or move to another feed and skip events that it has already read. A watcher gets a new feed only
-//! if no window has the events that it needs. Feeds are merged as soon as one has all events that the other's watchers need.
+//! anywhere in a feed's buffer, or move to another feed and skip events that it has already read. A watcher gets a new feed only
+//! if no buffer has the events that it needs. Feeds are merged as soon as one has all events that the other's watchers need.
 //!
 //! A stream reads events when its client can take them. Only short responses are queued, and the fragments of one batch.
 //!
 //! The watches of one user share a stream to the cluster, an [`Upstream`]. If it breaks, each feed begins again at its next
 //! revision, maybe at another member.
 //!
-//! This has no I/O and no clock: responses of the cluster go in; requests to the cluster and responses to clients come out.
+//! The hub has no I/O and no clock: responses of the cluster go in; requests to the cluster and responses to clients come out.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
@@ -65,12 +65,12 @@ pub(super) struct Stream {
     pub(super) ready: VecDeque<usize>,
     pub(super) wants_progress: bool,
     pub(super) needs_leader: bool,
-    /// The status with which the stream must end.
+    /// The status with which the client's watch stream must end. `None` while it may go on.
     pub(super) end: Option<Status>,
     pub(super) waker: WakerSlot,
 }
 
-/// A watch stream to the cluster, which the client streams of one identity share.
+/// A watch stream to the cluster, which all client streams of one user or auth token share.
 #[derive(Default)]
 pub(super) struct Upstream {
     pub(super) identity: Identity,
@@ -126,7 +126,7 @@ impl Hub {
         Watched { watchers, feeds, events_saved: self.events_saved }
     }
 
-    /// Records the revision of a response of the cluster. Later watchers begin after it.
+    /// Raises the newest revision that the proxy knows of. New watchers without a start revision begin after it.
     pub fn raise_revision(&mut self, revision: i64) {
         self.header.revision = self.header.revision.max(revision);
     }
@@ -136,7 +136,8 @@ impl Hub {
         self.header.revision
     }
 
-    /// Adds a client's watch stream. Returns its key, and the key of a new stream to the cluster if the caller must open one.
+    /// Adds a client's watch stream, and returns its index in `streams`. The second value is an index in `upstreams` if the
+    /// caller must open that stream to the cluster.
     pub fn open(&mut self, identity: Identity, needs_leader: bool) -> (usize, Option<usize>) {
         let known = self.by_identity.get(&identity).copied();
         let upstream = known.unwrap_or_else(|| {
@@ -179,7 +180,7 @@ impl Hub {
         self.streams[stream].end = Some(status);
     }
 
-    /// The status with which the stream must end, if any.
+    /// Takes the status with which a client's watch stream must end. `None` if the stream may go on.
     pub fn ended(&mut self, stream: usize) -> Option<Status> {
         self.streams[stream].end.take()
     }
@@ -318,7 +319,7 @@ impl Hub {
         self.respond(stream, &created);
     }
 
-    /// The next response for a client. `None` if no watcher has new events.
+    /// Takes the next response for a client's watch stream. `None` if there is nothing to send now.
     pub fn pop(&mut self, stream: usize) -> Option<Outgoing> {
         if let Some(response) = self.streams[stream].responses.pop_front() {
             return Some(response);

@@ -29,11 +29,11 @@ use crate::api::v3::requests::decode;
 use crate::api::v3::watch::{send, watched_keys};
 use crate::rpc::{Code, Method, ReplyStream, Status};
 
-/// Requests that one poll of a stream handles.
+/// Most requests that one poll of a client's watch stream handles.
 const POLL_REQUESTS: usize = 64;
 /// Pause before a broken stream to the cluster is opened again.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How long clients that require a leader wait for a member with one.
+/// How long the stream to the cluster may be broken before the watch streams of clients that require a leader are ended.
 const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 
 pub(super) async fn watch(proxy: &Rc<Proxy>, metadata: Metadata, mut stream: Box<dyn ReplyStream>) {
