@@ -1,8 +1,8 @@
 //! Alarms: `NOSPACE` or `CORRUPT` for a member, until a client or a member disarms it.
 //!
 //! They are raised and disarmed through the log, so every member rejects the same requests from the same entry on:
-//! `NOSPACE` rejects requests that make the data grow, `CORRUPT` all that change it. Reads are always allowed, and so is
-//! the expiry of leases.
+//! `NOSPACE` rejects requests that make the data grow, `CORRUPT` all that change keys or leases. Reads are always allowed, and
+//! so is the expiry of leases.
 
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;

@@ -17,7 +17,7 @@ pub(super) struct Application {
     pub(super) is_from_etcd: bool,
     /// Results of index look-ups that other threads have made for the current entry's puts, in the order of its commands.
     pub(super) look_ups: VecDeque<LookUp>,
-    /// Number of the entry's commands, from the first on, whose keys have been looked up.
+    /// Number of the current entry's commands, from the first on, for which the index look-ups are done.
     pub(super) looked_up: usize,
 }
 

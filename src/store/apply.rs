@@ -34,7 +34,7 @@ impl Store {
         at_once(|work| self.apply_slice(index, term, batch, work))
     }
 
-    /// Like [`Store::apply`], but pauses when `work` is spent. Then the next call must be for the same entry.
+    /// Applies a raft entry. Returns `Pending` when the budget `work` is spent: the next call must be for the same entry.
     pub fn apply_slice(
         &mut self,
         index: Index,

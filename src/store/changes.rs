@@ -19,7 +19,7 @@ const CHANGES_MAX: usize = 32 * 1024;
 /// [`Measure::step`] handles a limited number of records per call. A value counts as one extra record per this many bytes.
 const RECORD_BYTES: usize = 1024;
 
-/// One change of one key: number `sub` in revision `main`.
+/// The position of a put or deletion in the history: main revision and sub revision, as in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChangePlace {
     pub main: Revision,

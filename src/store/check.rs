@@ -50,7 +50,7 @@ pub fn check(view: &View) -> Vec<Fault> {
 /// Checks that all records and changes can be read, and that none is later than the newest revision.
 ///
 /// # Errors
-/// The first one that cannot be read.
+/// The first record or change that fails the check.
 pub fn check_records(view: &View) -> Result<(), Fault> {
     if let Some((key, _)) =
         view.snapshot().cursor_at(&[]).find(|(key, value)| !is_readable(key, value))
@@ -145,7 +145,7 @@ impl Check<'_> {
     /// Checks that each key's `version` and `create_revision` are consistent across its history, and checks live keys' leases.
     fn versions(&mut self) {
         let reader = self.view.snapshot();
-        // The previously visited entry: `(key, Some((create_revision, version)))`, or `(key, None)` for a deletion.
+        // The previously visited key version: `(key, Some((create_revision, version)))`, or `(key, None)` for a deletion.
         let mut newer = None;
         for entry in reader.versions(&[]) {
             let name = || format!("{} at revision {}", entry.key.escape_ascii(), entry.id.revision);

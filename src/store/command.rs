@@ -21,7 +21,7 @@
 //! A member stops at an entry with an unknown kind of request. So a new kind is proposed only once all members know it;
 //! see [`version`](urd_base::version).
 //!
-//! A front shard copies a request's bytes once, from the socket's buffer. The batches of several shards are joined without
+//! A shard copies a request's bytes once, from the socket's buffer. The batches of several shards are joined without
 //! decoding. Decoded requests share the entry's memory. The bytes come from a peer or the disk, so [`Batch::decode`] trusts
 //! nothing.
 //!
@@ -194,7 +194,7 @@ pub struct MemberAdd {
     pub auto_promotes: bool,
 }
 
-/// The remaining TTLs of leases, for the next leader. 0 means all of the TTL.
+/// The remaining TTLs of leases, recorded for the next leader. A remaining TTL of 0 means the lease's full TTL.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseCheckpoints {
     /// The leader's applied index when it read the leases' remaining TTLs. A lease granted later under the same id is unchanged.
@@ -257,7 +257,7 @@ impl Command {
         }
     }
 
-    /// The request as its client sent it, if it has compressed values.
+    /// A copy of this put or transaction with its values decompressed. `None` for a request without compressed values.
     pub fn decompressed(&self) -> Option<Self> {
         match self {
             Self::CompressedPut(request) => Some(Self::Put(compressed::plain_put(request))),
@@ -399,7 +399,7 @@ impl BatchBuilder {
     }
 
     /// Appends a record with the user who sent the next request. If authentication is enabled, that request is checked against
-    /// the user's permissions. A request without such a record counts as one that a member made itself.
+    /// the user's permissions. A request without such a record is from a member, or from a client without credentials.
     pub fn append_caller(&mut self, caller: &Caller) {
         let Caller { user, revision } = caller;
         let record = CallerRecord { user: user.to_string(), revision: *revision };

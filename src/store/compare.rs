@@ -31,8 +31,8 @@ pub(super) struct Compares {
 }
 
 impl Compares {
-    /// Whether all of `compares` hold in the newest state of `reader`. With `is_limited`, fails once the transaction has compared
-    /// over [`limits::COMPARED_KEYS_MAX`] more keys than the store has. Bytes of compared values count towards that limit too.
+    /// Whether all of `compares` hold in the newest state of `reader`. With `is_limited`, fails once the transaction's compared
+    /// keys exceed the store's live keys plus [`limits::COMPARED_KEYS_MAX`]. Bytes of compared values count towards that too.
     pub(super) fn all_hold(
         &mut self,
         reader: &Reader,

@@ -55,7 +55,7 @@ fn compressed(value: &[u8], budget: &mut usize) -> Option<Bytes> {
     compress(value, &mut marked).then(|| marked.into())
 }
 
-/// Appends the compressed value to `out`. False if that saves too little.
+/// Appends the compressed value to `out`. False if the value is to stay plain: it is short, or shrinks too little or too much.
 fn compress(value: &[u8], out: &mut Vec<u8>) -> bool {
     let (begin, (part, of)) = (out.len(), KEPT_PARTS);
     value.len() >= VALUE_BYTES_MIN
@@ -94,8 +94,8 @@ impl Values {
     }
 }
 
-/// Parses a put's value whose first byte names its compression. `None` if it is invalid, but damage within a compressed value is
-/// only found by [`Value::is_readable`].
+/// Parses a put's value, in which the first byte names the compression. `None` if it is invalid, but damage within a compressed
+/// value is only found by [`Value::is_readable`].
 pub(super) fn value(marked: &[u8]) -> Option<Value<'_>> {
     let Some((&form, stored)) = marked.split_first() else { return Some(Value::EMPTY) };
     Some(Value::stored(Form::from_number(form)?, stored)).filter(|value| value.is_sound())

@@ -1,7 +1,7 @@
 //! Compresses values with zstd and a [dictionary](super::dictionary).
 //!
 //! A compressed value is one zstd frame with the length of its contents. It has no checksum, since entries and pages have
-//! theirs, and no number of its dictionary. Each thread has its own contexts, with a few hundred kilobytes of memory.
+//! theirs, and no dictionary id. Each thread has its own contexts, with a few hundred kilobytes of memory.
 
 use std::cell::RefCell;
 use std::io;

@@ -1,4 +1,4 @@
-//! Counts the keys of a range whose scan stops before the end.
+//! Counts all keys of a range, even if its scan stops at the request's limit.
 //!
 //! The engine counts at any revision without a walk. At an old one, it reads the leaves in which keys were created or deleted
 //! since then, and a client that lists a range in pages asks for the count of the rest with each page. So the latest counts are
@@ -37,7 +37,7 @@ impl RecentCounts {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Finds the smallest cached key count as of `until` whose range contains `bounds` and has the same end.
+    /// The smallest cached key count as of `until`, among the ranges that contain `bounds` and have the same end.
     fn find(&self, bounds: &Bounds, until: ChangeId) -> Option<Arc<RangeCount>> {
         let contains = |counted: &&Arc<RangeCount>| {
             let Bounds { from, to, .. } = &counted.bounds;

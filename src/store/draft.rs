@@ -3,7 +3,7 @@
 //! Applying an entry does its compares and writes, and reads no key-values: every member and every replay would pay for them.
 //! For each range, and for each `prev_kv`, it records what to read and after which change. Only the member that answers reads
 //! them, from the view that publishes the entry. That view has all versions that are needed, because a compaction removes
-//! nothing before the pass after the one that has published it.
+//! nothing until one pass after the compaction was published.
 //!
 //! A short draft is completed at once ([`Draft::complete`]), a long one in parts ([`LargeRead`](super::LargeRead)).
 

@@ -23,12 +23,12 @@ const LEASE_TAG: u8 = 6 << 3;
 /// Values longer than this are copied piece by piece into a [response that is encoded in parts](super::large).
 const LONG_VALUE_BYTES: usize = 16 * 1024;
 
-/// A response header with the store's revision. The api fills the other fields.
+/// A response header with the store's revision. The API layer fills in the other fields.
 pub(super) fn header(revision: Revision) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision: revision.0, ..ResponseHeader::default() })
 }
 
-/// Which fields of a key-value are wanted.
+/// Which fields of a key-value a response includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
     Whole,

@@ -7,7 +7,7 @@ use super::command::{Batch, Command};
 use super::compare::{given_value, orders_values};
 use super::work::{CHECK, COMPARED_KEY, DELETED_KEY, OPERATION};
 
-/// The estimated cost of applying a request whose work has no bound, since it depends on the stored data: practically infinite.
+/// The estimated work of a request that has no upper bound, since it depends on the stored data: practically infinite.
 const OPEN_ENDED: usize = usize::MAX / 2;
 
 impl Batch {

@@ -4,8 +4,8 @@
 //! and then, in order of revision, each change's revision (main, `_`, sub, big-endian, `t` after a tombstone's) and its
 //! `mvccpb.KeyValue` (for a tombstone only the key).
 //!
-//! Members remove compacted changes at their own pace, so for changes at or before the compacted revision c a rule decides
-//! that does not depend on whether they are still there. For a hash up to r:
+//! Members remove compacted changes at their own pace, so the hash must not depend on which of them are still there.
+//! For a hash up to revision r, of the changes at or before the compacted revision c:
 //! - the newest change of its key at r counts, unless it is a tombstone;
 //! - if *no* key lives at r, all changes count that the compaction keeps (etcd drops its rule if its set of kept revisions
 //!   is empty);
@@ -39,7 +39,7 @@ const PIECE_BYTES: usize = 32 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
     pub hash: u32,
-    /// The compacted revision when the hash began.
+    /// The compacted revision when the hash began. -1 if nothing was compacted.
     pub compact_revision: i64,
     /// The last revision that the hash covers.
     pub revision: i64,

@@ -10,7 +10,7 @@
 //! | `alarm` | `04`, kind (4), member (8) | nothing |
 //! | `member` | `05`, member (8) | `Member` message ([`members`](super::members)) |
 //! | `removed` | `06`, member (8) | nothing |
-//! | `version` | `07` | the [cluster version](urd_base::version) (1); without a record the first |
+//! | `version` | `07` | the [cluster version](urd_base::version) (1); without a record, the first version |
 //! | `auth` | `08` | whether authentication is enabled, and the auth revision ([`super::auth`]) |
 //! | `user` | `09`, name | `authpb.User` message |
 //! | `role` | `0A`, name | `authpb.Role` message |
@@ -181,7 +181,7 @@ pub(super) fn attached(buffer: &mut Vec<u8>, id: LeaseId, user_key: &[u8]) {
     buffer.extend_from_slice(user_key);
 }
 
-/// The first key after those that are attached to a lease.
+/// The exclusive end of a lease's records in the table `attached`.
 pub(super) fn attached_end(id: LeaseId) -> Vec<u8> {
     id.0.checked_add(1)
         .map_or(ATTACHED_END.to_vec(), |next| table_and_lease(ATTACHED, LeaseId(next)).to_vec())

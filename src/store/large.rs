@@ -29,7 +29,7 @@ const RESPONSES_FIELD: u32 = 3;
 const PREV_KV_TAG: u8 = 2 << 3 | 2;
 const PREV_KVS_TAG: u8 = 3 << 3 | 2;
 
-/// A large response whose length is being computed, because gRPC sends the length before the message.
+/// A large response while its length is being computed: gRPC sends the length before the message.
 #[derive(Debug)]
 pub struct LargeRead {
     view: View,
@@ -37,9 +37,9 @@ pub struct LargeRead {
     response: Operation,
     /// The key-values of a range request that were already encoded when its response turned out to be large.
     begun: Bytes,
-    /// The response's reads of ranges and `prev_kv`s whose encoded size is still to be measured, in order.
+    /// The response's reads of ranges and `prev_kv`s that are still to be measured, in order.
     waiting: std::vec::IntoIter<DeferredRead>,
-    /// The range or `prev_kv` read whose encoded size is being computed: (index of its operation, its scan, the size so far).
+    /// The range or `prev_kv` read that is being measured: (index of its operation, its scan, its encoded size so far).
     current: Option<(usize, Box<Scan>, Measure)>,
     measured: VecDeque<Measured>,
     /// Encoded size of the large response's key-values, counting only the ranges and `prev_kv`s that are completely measured.
@@ -57,7 +57,7 @@ struct Measured {
 }
 
 impl LargeRead {
-    /// Takes over a range request whose response turned out to be large. `begun` has the key-values that are already encoded.
+    /// Continues a range request after its response turned out to be large. `begun` has the key-values that are already encoded.
     pub fn range(scan: RangeScan, begun: Bytes) -> Self {
         let (view, scan) = scan.into_parts();
         let response = Operation::ResponseRange(RangeResponse::default());
@@ -168,8 +168,8 @@ impl Layout {
         }
     }
 
-    /// Adds the key-values of the response's next range, put or deletion, as a scan that runs while the response is sent. `None`
-    /// if that operation reads no key-values.
+    /// Adds the key-values of the response's next range, put or deletion, as a scan that runs while the response is sent. Returns
+    /// the scan's `more` and `count`, or `None` if that operation reads no key-values.
     fn add_key_values(&mut self, tag: u8) -> Option<ScanEnd> {
         let operation = self.operation;
         self.operation += 1;

@@ -1,7 +1,7 @@
 //! Leases and the keys attached to them.
 //!
 //! ```text
-//! lease      varints: granted TTL; remaining TTL at the last checkpoint, 0 for all; index of the entry that granted it
+//! lease      varints: granted TTL; remaining TTL at the last checkpoint, 0 for the full TTL; index of the granting entry
 //! attached   empty
 //! ```
 //!
@@ -129,7 +129,7 @@ impl View {
         None
     }
 
-    /// Calls `show` for the keys attached to a lease, from `from` on in key order, until about `bytes_max` were shown. Returns
+    /// Calls `show` for the keys attached to a lease, from `from` on in key order, up to about `bytes_max` bytes of keys. Returns
     /// the next key, if there are more.
     pub fn for_each_attached(
         &self,

@@ -17,7 +17,7 @@
 //!   another program's data.
 //! - [`storage`]: opens the store's directory, receives snapshots into it, and converts it. [`tree`]: the B+tree in which earlier
 //!   releases kept all data.
-//! - `prefetch`: reads pages before the writer needs them.
+//! - `prefetch`: reads pages before the log shard needs them.
 //! - [`auth`]: users and roles. [`v2`]: the keyspace of etcd's v2 API. [`mirror`]: a migration from another cluster.
 //!
 //! # What it may know

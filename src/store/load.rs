@@ -164,8 +164,8 @@ impl Contents {
         Store::open(engine).map_err(Refused::Store)
     }
 
-    /// Checks that the imported changes are valid and ascend by revision. Returns each live key whose lease does not exist, with
-    /// its newest change. As in etcd, such a key is kept without a lease.
+    /// Checks that the imported changes are valid and ascend by revision. Returns each live key that names a missing lease, with
+    /// the id of its newest change. As in etcd, such a key is kept without a lease.
     fn check<'a, E>(
         &self,
         changes: impl Iterator<Item = Result<Change<'a>, E>>,

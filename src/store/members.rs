@@ -68,7 +68,7 @@ impl Members {
         self.downgrade.as_deref()
     }
 
-    /// The cluster version and storage version of etcd that clients see: the target of an enabled downgrade, if there is one.
+    /// The cluster and storage version of etcd that clients see: an enabled downgrade's target, or else `ETCD_CLUSTER_VERSION`.
     pub fn etcd_version(&self) -> &str {
         self.downgrade().unwrap_or(ETCD_CLUSTER_VERSION)
     }
@@ -117,7 +117,7 @@ impl Members {
         others.flat_map(|member| &member.peer_ur_ls).any(|url| peer_urls.contains(url))
     }
 
-    /// Reports removed members that are still listed, and peer URLs that two members share, for `Store::check`.
+    /// Reports removed members that are still listed, and peer URLs that two members share, for the store's consistency check.
     pub(super) fn faults(&self, reader: &Reader) -> Vec<String> {
         let mut faults = Vec::new();
         let mut urls = BTreeSet::new();
@@ -136,7 +136,7 @@ impl Members {
     }
 }
 
-/// Whether the member has published its name. It does so after its first start.
+/// Whether the member has a name. An added member publishes it after its first start, but an initial member may have it earlier.
 pub fn is_started(member: &Member) -> bool {
     !member.name.is_empty()
 }

@@ -117,7 +117,7 @@ impl Store {
     pub(super) fn change_members(&mut self, command: &Command) -> Outcome {
         let before = Arc::clone(&self.state.members);
         let mut change = Change { engine: &mut self.engine, members: &before };
-        // Responses about members carry no revision; the api fills the header.
+        // Responses about members carry no revision. The API layer fills in the header.
         let header = None;
         let mut response = match command {
             Command::MemberAdd(request) => {
@@ -175,7 +175,7 @@ impl Store {
         &self.state.members
     }
 
-    /// Turns an empty store into that of a new cluster, at index 1 and term 1.
+    /// Gives an empty store the initial members of a new cluster, at index 1 and term 1.
     pub fn bootstrap(&mut self, members: &[Member]) {
         assert!(
             self.applied() == Index(0) && self.state.members.is_empty(),

@@ -21,7 +21,7 @@ pub(super) struct Meta {
     pub(super) applied: Index,
     pub(super) term: Term,
     pub(super) revision: Revision,
-    /// The revision of the last compaction. Invariant: at most `revision`.
+    /// The revision of the last compaction, or -1 before the first one. Invariant: at most `revision`.
     pub(super) compacted: Revision,
     /// Superseded changes up to this revision have been removed. Invariant: at most `compacted`.
     pub(super) finished_compaction: Revision,

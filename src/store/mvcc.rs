@@ -50,7 +50,7 @@ impl<'a> Writer<'a> {
         Self { engine, scratch, begin, changes: 0, values: Values::Plain }
     }
 
-    /// Continues a paused request that has already changed `changes` keys.
+    /// Sets how the request's values are encoded, and how many key `changes` it made before a pause; 0 for a new request.
     pub(super) fn resume(self, values: Values, changes: u32) -> Self {
         Self { values, changes, ..self }
     }
@@ -156,7 +156,7 @@ impl<'a> Writer<'a> {
         })
     }
 
-    /// Deletes the keys attached to a lease, in key order.
+    /// Deletes the keys attached to a lease, in key order. `Pending` if the budget `work` runs out first.
     pub(super) fn delete_attached(&mut self, id: LeaseId, work: &mut usize) -> Poll<()> {
         self.delete_rounds(work, |engine, victims, work| {
             for user_key in lease::attached(engine, id, &[]) {
@@ -242,7 +242,7 @@ struct Victims {
 }
 
 impl Victims {
-    /// Adds a key to those to delete. Returns the cost of its deletion, in the units of the `work` module.
+    /// Adds a key to those to delete. Returns the cost of its deletion, in units of about one copied byte.
     fn push(&mut self, live: &Live<'_>) -> usize {
         self.bytes.extend_from_slice(live.key);
         self.ends.push(self.bytes.len());

@@ -17,13 +17,13 @@ use super::{auth, v2};
 /// The result of a request, equal on every member.
 pub type Outcome = Result<Response, Rejected>;
 
-/// The response to a request. Its header has only the revision; the api fills the rest.
+/// The response to a request. Its header has only the revision: the API layer fills in the rest.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Response {
     Put(PutResponse),
     DeleteRange(DeleteRangeResponse),
     Txn(TxnResponse),
-    /// The response to a put, a deletion or a transaction whose key-values (ranges, `prev_kv`) are still to be read.
+    /// The response to a put, a deletion or a transaction, with its key-values (ranges, `prev_kv`) still to be read.
     Draft(Box<Draft>),
     Compaction(CompactionResponse),
     LeaseGrant(LeaseGrantResponse),

@@ -1,8 +1,8 @@
-//! Prefetching: another thread reads the pages that the writer is going to need, so that the writer finds them in memory.
+//! Prefetching: another thread reads the pages that applying an entry will need, so that the log shard finds them in memory.
 //!
-//! It does the same walks and lookups as the writer's work, on a published view. The view is a little older than the state that
-//! the writer will see; pages that changed meanwhile are mostly in memory. The writer gets the results for the keys of puts
-//! ([`LookUp`]), and repeats all others.
+//! That thread does the same walks and look-ups as applying does, on a published view. The view is a little older than the state
+//! that the log shard will see; pages that changed meanwhile are mostly in memory. The log shard reuses the look-ups for the keys
+//! of puts ([`LookUp`]), and repeats all others.
 //!
 //! Each prefetch has a budget in bytes. It never affects an outcome.
 
@@ -24,7 +24,7 @@ use super::walk::{Bounds, newest, walk_newest};
 /// Cost of one look-up in a prefetch's byte budget.
 const LOOKUP_COST_BYTES: usize = 64;
 
-/// Most commands whose keys are looked up together if the index is in memory. If it is on disk, `KEYS_TOGETHER` applies.
+/// Most commands in one batched look-up of keys if the index is in memory. If it is on disk, `KEYS_TOGETHER` applies.
 const COMMANDS_TOGETHER: usize = 32;
 const KEYS_TOGETHER: usize = 128;
 
@@ -55,7 +55,7 @@ pub fn prefetch(view: &View, command: &Command, budget: usize) {
     Prefetch { view, budget }.command(command);
 }
 
-/// The keys that `commands` put, if their transactions succeed.
+/// The keys that `commands` put if their transactions succeed, without the puts of nested transactions.
 fn put_keys(commands: &[Command]) -> impl Iterator<Item = &[u8]> {
     commands.iter().flat_map(|command| {
         let (put, ops) = match command {
@@ -93,7 +93,7 @@ impl View {
         self.snapshot().request_keys(put_keys(commands));
     }
 
-    /// Reads the leases, and up to `keys_max` attached keys of each.
+    /// Prefetches the records of `leases`, and up to `keys_max` attached keys of each.
     pub fn prefetch_leases(&self, leases: &[LeaseId], keys_max: usize) {
         for &id in leases {
             black_box((self.lease(id), self.count_attached(id, keys_max)));
@@ -190,7 +190,7 @@ impl Prefetch<'_> {
         });
     }
 
-    /// Reads the record of a lease, or the pages where it would be.
+    /// Prefetches the record of a lease, or the pages where it would be.
     fn lease(&mut self, id: LeaseId) {
         if id != Lease::NONE && self.spend(LOOKUP_COST_BYTES) {
             black_box(self.view.lease(id));
@@ -207,7 +207,7 @@ impl Prefetch<'_> {
         }
     }
 
-    /// Subtracts `bytes` from the budget. False if the budget was already spent.
+    /// Subtracts `bytes` from the prefetch's budget. False if the budget was already spent.
     fn spend(&mut self, bytes: usize) -> bool {
         let had = self.budget > 0;
         self.budget = self.budget.saturating_sub(bytes);

@@ -6,7 +6,7 @@
 //! - The natural order is by key, ascending. A sort target other than the key *without* an order means ascending, but among
 //!   the first `limit + 1` keys of the natural order only.
 //! - Keys that compare equal stay in the natural order. (etcd's sort is not stable beyond a dozen keys.)
-//! - `keys_only` sorts by the value before it drops it.
+//! - With `keys_only`, a sort by value happens before the values are dropped.
 //!
 //! In key order, each record goes from the history directly into the sink. For other orders, the scan first collects the keys
 //! ([`sorted`](super::sorted)), and then reads the records again.
@@ -170,7 +170,7 @@ impl Scan {
         })
     }
 
-    /// Passes the range's next key-values to `sink`, and subtracts their cost in bytes from `budget`. `None` if it runs out.
+    /// Passes the range's next key-values to `sink`, and charges their bytes to `budget`. `None` if `budget` runs out first.
     pub(super) fn step(
         &mut self,
         reader: &Reader,

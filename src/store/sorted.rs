@@ -144,7 +144,7 @@ impl Sorted {
         Progress::Done
     }
 
-    /// Size of the key-values that [`Sorted::visit`] has still to visit.
+    /// Encoded size in the response of the key-values that [`Sorted::visit`] has still to visit.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }

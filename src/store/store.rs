@@ -87,7 +87,7 @@ impl Store {
         store
     }
 
-    /// The last entry's changes of leases, in order. The leader's timers follow them.
+    /// The changes of leases that the last applied entry has made, in order. The leader's lessor sets its timers by them.
     pub fn lease_changes(&self) -> &[LeaseChange] {
         &self.lease_changes
     }
@@ -116,7 +116,7 @@ impl Store {
         Ok(CompactionResponse { header: header(self.state.meta.revision) })
     }
 
-    /// Sets the applied index and term, for a store whose raft log will begin after that entry.
+    /// Sets the applied index and term of a new store. Its raft log will begin after that entry.
     pub(super) fn begin_at(&mut self, applied: Index, term: Term) {
         assert!(!self.is_applying(), "invariant: the position changes between entries");
         (self.state.meta.applied, self.state.meta.term) = (applied, term);
@@ -163,7 +163,7 @@ impl Store {
         finished
     }
 
-    /// Removes some superseded changes on this thread, for a store without a directory. True when nothing is left to do.
+    /// Does a part of a compaction on this thread, for a store that is only in memory. True when the compaction is complete.
     pub fn run_compaction(&mut self) -> bool {
         let compacted = self.pending_compaction().map(|revision| revision.0.cast_unsigned());
         if let Some(job) = self.engine.next_job(Wanted { compacted, ..Wanted::default() }) {
@@ -198,7 +198,7 @@ impl Store {
         &self.engine
     }
 
-    /// Begins a defragmentation, or cancels it.
+    /// Begins a defragmentation (`true`), or cancels it (`false`).
     pub fn set_defragmenting(&mut self, is_so: bool) {
         self.engine.set_defragmenting(is_so);
     }
@@ -262,7 +262,7 @@ impl Store {
     }
 }
 
-/// The revision up to which the engine has removed superseded changes.
+/// The revision up to which the engine has removed superseded changes. -1 before its first compaction.
 fn removed_until(reader: &Reader) -> Revision {
     Revision(reader.compacted().map_or(-1, u64::cast_signed))
 }

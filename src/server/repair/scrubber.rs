@@ -34,8 +34,8 @@ use crate::system::stop::Stop;
 /// member's first start.
 const SCRUBBED: &str = "scrubbed";
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// A page's checksum is verified at its first read. Doing so at every read is too slow, so only this many later reads per
-/// `LOOK_INTERVAL` verify it again.
+/// A page's checksum is verified at its first read. Doing so at every read is too slow, so only this many repeated reads per
+/// `LOOK_INTERVAL`, of all pages together, verify a checksum again.
 const RECHECKS: u32 = 512;
 /// Interval at which a damaged member checks whether it can stop for a repair.
 const STOP_INTERVAL: Duration = Duration::from_millis(500);

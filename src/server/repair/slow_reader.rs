@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use memmap2::MmapMut;
 
-/// Size of one read. It is small, because a write to the log may have to wait for one read.
+/// Size of one read of a scrub. It is small, because a write to the log may have to wait for one read.
 const READ_BYTES: usize = 128 << 10;
 /// The shortest pause after a read. It limits the rate to 32 MB a second.
 const PAUSE_MIN: Duration = Duration::from_millis(4);

@@ -11,11 +11,11 @@ use super::shared::unix_nanoseconds;
 /// Tracks the leader as one shard sees it, and since when there has been none.
 #[derive(Default)]
 pub(super) struct LeaderWatch {
-    /// The time since which no leader is known.
+    /// The time since which no leader is known. `None` while there is a leader.
     lost_at: Cell<Option<Instant>>,
     /// Whether no leader has been known for three election timeouts.
     is_lost: watch::Sender<bool>,
-    /// The last known leader, and when this shard learned of it, in nanoseconds of Unix time.
+    /// The current leader, and when this shard learned of it, in nanoseconds of Unix time. `None` without a leader.
     known: Cell<Option<(MemberId, i64)>>,
 }
 
@@ -32,7 +32,7 @@ impl LeaderWatch {
         self.is_lost.send_if_modified(|it| std::mem::replace(it, is_lost) != is_lost);
     }
 
-    /// The current leader, with the time when this shard learned of it.
+    /// Records `leader`, and returns it with the Unix time in nanoseconds at which this shard learned of it.
     pub(super) fn since(&self, leader: Option<MemberId>) -> Option<(MemberId, i64)> {
         if leader != self.known.get().map(|(leader, _)| leader) {
             self.known.set(leader.map(|leader| (leader, unix_nanoseconds())));

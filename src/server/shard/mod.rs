@@ -281,7 +281,7 @@ impl Shard {
         self.shared.watching.get(self.id).expect("invariant: every shard has a place there")
     }
 
-    /// Ends requests that have waited too long. They may still be applied.
+    /// Fails the requests that have timed out. A write that has timed out may still be applied.
     fn end_overdue(self: &Rc<Self>, now: Instant) {
         let timeout = self.shared.limits.request_timeout();
         let is_overdue = |at: Instant| now.duration_since(at) > timeout;
@@ -318,7 +318,7 @@ fn state(shard: usize, shared: &Shared) -> ShardState {
     }
 }
 
-/// Describes the request with index `place` in a slow raft entry, for the warning in the log.
+/// Describes the request with index `place` in a slow raft entry, for the warning about slow requests.
 fn details_of(entry: &SlowEntry, place: usize) -> Details {
     let Some((command, stages)) = entry.request(place) else { return Details::default() };
     Details::of_command(&command, Some(api_stages(&stages)))

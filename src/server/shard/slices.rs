@@ -1,7 +1,7 @@
 //! When the slices of large reads run: after everything else that is ready.
 //!
 //! A shard that is always at work has no claim to its CPU when another process needs it too, and then a put has to wait
-//! for the scheduler. So while the shard has to wait and there are writes, large reads pause after each slice ([`Pace`]).
+//! for the scheduler. So while the CPU is contended and there are writes, large reads pause after each slice ([`Pace`]).
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -20,7 +20,7 @@ const PAUSE_MIN: Duration = Duration::from_micros(1);
 /// CPU. The pause doubles up to `PAUSE_MAX` as long as that is the case.
 const PAUSE_SHARED: Duration = Duration::from_micros(250);
 const PAUSE_MAX: Duration = Duration::from_millis(1);
-/// How often to look whether the shard had to wait for its CPU.
+/// Interval at which a shard checks how long it had to wait for its CPU.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// The shard counts as sharing its CPU if it has waited for the CPU more than `1 / WAITED_PART` of the time.
 const WAITED_PART: u32 = 20;

@@ -54,7 +54,7 @@ impl Waiter {
         }
     }
 
-    /// The number of requests in progress on this waiter's connection.
+    /// The number of requests in progress on this waiter's connection. 0 for the v2 API.
     pub(super) fn under_way(&self) -> usize {
         match self {
             Self::Call(reply) => reply.under_way(),

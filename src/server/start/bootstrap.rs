@@ -2,10 +2,9 @@
 //!
 //! | start | identity | data |
 //! |---|---|---|
-//! | in a new cluster | from the flags: all first members compute the same | the first members, as after a snapshot at index 1 |
+//! | in a new cluster | from the flags: all initial members compute the same | the initial members, as after a snapshot at index 1 |
 //! | in a running cluster | from its members, at their peer URLs | none: the leader sends a snapshot |
 //! | later ones | `identity.json` | the newest checkpoint; without one, as at the first start |
-//!
 
 use urd_base::identity::InitialMember;
 use urd_base::ids::Index;

@@ -29,7 +29,7 @@ pub struct Claim {
     pub running: Option<MemberList>,
     /// The `--initial-...` flags of a restart, kept to warn if they differ from the member's data.
     pub first_flags: FirstFlags,
-    /// Whether the data directory was empty.
+    /// Whether this is a first start: the data directory has no `identity.json` yet.
     pub is_first: bool,
 }
 

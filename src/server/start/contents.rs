@@ -3,7 +3,7 @@
 //! As in etcd, `member` is the whole state of a member, and other files in the data directory do not count. A start never
 //! ignores data in `member`: they would seem to be lost, or a restore would have no effect.
 //!
-//! A later start must find the log. Without the `--wal-dir` of before, or before its disk is mounted, the directory is empty,
+//! A later start must find the log. Without the earlier `--wal-dir`, or before its disk is mounted, the directory is empty,
 //! and a new log there would forget every write since the last checkpoint, and the member's votes. Segments show that the
 //! directory is the right one. A member makes its first checkpoint file after them and before it serves: without one, an
 //! earlier start has failed, and there is nothing to find.
@@ -124,7 +124,7 @@ fn create_directories(
     fresh.map_or(Ok(()), |identity| data_dir.claim(identity))
 }
 
-/// `--wal-dir`, unless it names the default directory.
+/// The directory of `--wal-dir`. `None` without the flag, or if it names the log's default directory.
 fn outside_log(config: &Config) -> Option<&Path> {
     let default = config::log_dir(&config.state_dir(), None);
     // Compare `--wal-dir` with the log's default path. A symlink there is not followed, since it leads out of `DATA/member`.
@@ -135,7 +135,7 @@ fn outside_log(config: &Config) -> Option<&Path> {
     config.wal_dir.as_deref().filter(|log| !is_default(log))
 }
 
-/// Whether there are data of an etcd, and no member of Urd.
+/// Whether the data directory or `--wal-dir` has data of an etcd, and there is no member of Urd yet.
 pub fn is_of_etcd(config: &Config, data_dir: &DataDir) -> bool {
     let has_member =
         data_dir.layout() != Layout::Current || config.state_dir().join(IDENTITY).exists();

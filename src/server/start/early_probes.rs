@@ -1,7 +1,7 @@
 //! Serves `--listen-metrics-urls` while a start has no data yet: it waits for discovery or for other members, or replays the log.
 //!
 //! The shards do not exist then, or the log shard is busy. A separate executor answers until the log shard takes the listeners.
-//! A start that is faster than [`DELAY`] does not need it: its probes wait in the backlog.
+//! A start that is faster than [`DELAY`] does not need that executor: probes wait in the listen backlog.
 
 use std::io;
 use std::rc::Rc;
@@ -29,7 +29,7 @@ const GRACE: Duration = Duration::from_millis(250);
 pub struct EarlyProbes(Option<(Sender<()>, JoinHandle<()>)>);
 
 impl EarlyProbes {
-    /// Starts the thread that answers probes. `None` without listeners, or if the system refuses a descriptor or a thread.
+    /// Starts the thread that answers probes. `None` without listeners, or if creating a descriptor or the thread fails.
     pub fn start(
         listeners: &[Listening],
         reason: &'static str,

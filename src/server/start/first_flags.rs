@@ -23,7 +23,7 @@ pub struct FirstFlags {
     difference: Option<Difference>,
 }
 
-/// A difference between the initial cluster in the flags and that of the first start.
+/// A difference between the initial cluster in the flags and the one that the first start stored.
 #[derive(Debug, PartialEq, Eq)]
 enum Difference {
     Token,

@@ -1,4 +1,4 @@
-//! Lists of a cluster's members, as a running member sends them to one that starts. The request needs no membership.
+//! Lists of a cluster's members, as a running member sends them to one that starts. Non-members may request them.
 //!
 //! ```text
 //! request    FORMAT u8

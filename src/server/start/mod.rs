@@ -146,7 +146,7 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     run_executors(log, manager)
 }
 
-/// Opens the data directory. If another process has it, waits for a while, since a killed process takes some time to end.
+/// Opens and locks the data directory. Waits up to `LOCK_TIMEOUT` for the lock, since a killed process takes some time to end.
 fn lock(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
     let mut waits = false;
     let open = || {

@@ -4,8 +4,8 @@
 //! that exists may be a mount point, which cannot be renamed. Then the files are built in a hidden directory in it, and
 //! `member/urd` is moved at the end.
 //!
-//! All first members of the cluster begin with the same data at the same raft index and term, and their logs continue from
-//! there. A first member without these data begins at index 1, and gets a snapshot from the others.
+//! All initial members of the cluster begin with the same data at the same raft index and term, and their logs continue from
+//! there. An initial member without these data begins at index 1, and gets a snapshot from the others.
 
 use std::fs;
 use std::io;
@@ -35,7 +35,7 @@ use crate::server::data_dir::{
 pub struct Target {
     /// The future `--data-dir`: absent, or an empty directory.
     pub data_dir: PathBuf,
-    /// The future `--wal-dir`, if the log is not to be in the data directory.
+    /// The future `--wal-dir`. With `None`, the log is in the data directory.
     pub wal_dir: Option<PathBuf>,
     /// The ids of the cluster and the member, and the members that the cluster begins with.
     pub identity: StoredIdentity,
@@ -60,7 +60,7 @@ pub enum Error {
     Log { directory: PathBuf, reason: String },
 }
 
-/// Checks that both directories are empty or absent, so that a caller can fail before long work.
+/// Checks that `data_dir` and `wal_dir` are empty or absent, so that a caller can fail before long work.
 ///
 /// # Errors
 /// One of the directories has files, or cannot be listed.
@@ -252,7 +252,7 @@ impl NewMember {
 }
 
 impl Drop for NewMember {
-    /// Removes the build directory. After [`NewMember::finish`], it has only empty directories.
+    /// Removes the temporary directory in which the data directory is built. After `finish`, it has no files left.
     fn drop(&mut self) {
         fs::remove_dir_all(&self.building).ok();
     }

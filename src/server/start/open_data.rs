@@ -34,7 +34,7 @@ pub struct Data {
 }
 
 impl Data {
-    /// Opens checkpoint and log. With `alone`, this member becomes the only one of its cluster (`--force-new-cluster`).
+    /// Opens checkpoint and log. `alone` is `Some` with `--force-new-cluster`: this member, which becomes the cluster's only one.
     pub async fn open(
         config: &Config,
         options: &raft::Options,

@@ -121,7 +121,7 @@ impl Resolver {
         Ok(())
     }
 
-    /// The URLs that have the same address as one of `others`.
+    /// The elements of `urls` that have the same address as one of `others`.
     ///
     /// # Errors
     /// No URL matches, and a name cannot be resolved.

@@ -14,7 +14,7 @@ use crate::system::SystemError;
 use crate::system::service_manager::ServiceManager;
 use crate::system::stop::{POLL_INTERVAL, Stop};
 
-/// How long the main thread waits at a time for a report of the log shard, if there is no watchdog to ping.
+/// How long the main thread waits at a time for a report of the log shard, once the member is ready and has no watchdog to ping.
 const REST: Duration = Duration::from_secs(3600);
 
 /// A change of the log shard's state, reported to the main thread. Reports arrive in the order of the variants.
@@ -59,7 +59,7 @@ pub fn run(
                 tracing::info!(%member, ?clients, "ready to serve client requests");
                 manager.ready(&format!("serving clients at {}", clients.join(",")));
             }
-            // The member restarts for a repair, so the service manager must not see a stop.
+            // A stop without a signal is a restart for a repair, which the service manager must not see as a stop.
             Ok(Report::Stopping) if stop.is_set() && !stop.is_signalled() => {}
             Ok(Report::Stopping) => {
                 if !stop.is_set() {

@@ -58,7 +58,7 @@ pub struct Member {
 pub struct Options {
     /// Whether to export v2's keys. etcd 3.6 rejects data that has them.
     pub has_v2: bool,
-    /// Whether to cut the log at the first uncommitted entry that etcd's log has no form for, instead of failing.
+    /// Whether to cut the log at the first uncommitted entry that cannot be translated to an entry of etcd, instead of failing.
     pub drops_uncommitted: bool,
 }
 

@@ -3,11 +3,11 @@
 //! | in `member` | has |
 //! |---|---|
 //! | `.takeover` | a data directory that is being built |
-//! | `urd.new` | the complete member from it |
+//! | `urd.new` | Urd's complete files, moved out of `.takeover` |
 //! | `etcd` | etcd's files after a take-over. A log on another file system stays there, in `.etcd` |
 //! | `etcd.new` | a data directory for etcd with Urd's data |
-//! | `urd.reverting` | the member while etcd's files are moved to their places |
-//! | `urd.reverted` | the member after that, until the next take-over |
+//! | `urd.reverting` | Urd's files while etcd's files are moved to their places |
+//! | `urd.reverted` | Urd's files after a revert, until the next take-over |
 //!
 //! A take-over is decided when `snap` becomes `etcd/snap`, and the way back when `urd` becomes `urd.reverting`. All later steps
 //! can be repeated. The caller has locked the data directory.
@@ -78,7 +78,7 @@ impl Files {
         [self.kept().join("wal")].into_iter().chain(in_place.map(|log| log.join(KEPT_IN_PLACE)))
     }
 
-    /// The directory of etcd's log after a take-over.
+    /// The directory to which a take-over has moved etcd's log. `None` if no such log is found.
     pub(super) fn kept_log(&self) -> Option<PathBuf> {
         self.kept_logs().find(|log| etcd_paths::has_log(log))
     }

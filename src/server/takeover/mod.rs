@@ -23,7 +23,7 @@
 //! - **A late member** may have a longer log than the leader, or entries of a higher term than the leader's etcd had. These were
 //!   never committed, so they are not in its checkpoint. The leader replaces them, or sends a snapshot. If the member's own
 //!   term is higher, there is one more election, which it cannot win without the committed entries.
-//! - **An uncommitted change of the members** is such a change in Urd's log. Both etcd and Urd use it only once it is applied.
+//! - **An uncommitted change of the members** stays uncommitted in Urd's log. Both etcd and Urd use it only once it is applied.
 //! - **TLS between members** needs nothing special, because there are no other messages than raft's.
 //!
 //! One member may have an entry's result from etcd's database, while another applies its translation. So the translation must

@@ -22,7 +22,7 @@ use crate::system::stop::Stop;
 /// The file that records up to which entry this member's log has been uploaded to the archive's bucket.
 const UPLOADED: &str = "uploaded";
 
-/// Starts the archiver if there is an archive.
+/// Starts the archiver, and returns it with its queue of applied entries. `None` if no archive is configured.
 ///
 /// # Errors
 /// The archive's directory belongs to another member, or is locked. After other errors of the directory, the archiver retries.

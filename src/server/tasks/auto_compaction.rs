@@ -1,7 +1,7 @@
 //! Automatic compaction (`--auto-compaction-mode`, `--auto-compaction-retention`). Only the leader proposes it.
 //!
-//! As in etcd, *periodic* keeps the revisions of the last period: it notes the newest revision ten times in each period, or in
-//! each hour if that is shorter, and compacts as often as the period or an hour ends. *Revision* keeps a number of revisions,
+//! As in etcd, *periodic* keeps the revisions of the last period: it samples the newest revision ten times in each period, or in
+//! each hour if that is shorter, and compacts after every tenth sample. *Revision* keeps a number of revisions,
 //! and compacts every five minutes.
 
 use std::collections::VecDeque;
@@ -54,7 +54,7 @@ struct Plan {
     noted: VecDeque<Revision>,
     notes_max: usize,
     notes_since_compaction: u32,
-    /// Revisions to keep with `--auto-compaction-mode=revision`.
+    /// Number of revisions to keep with `--auto-compaction-mode=revision`. `None` in periodic mode.
     retention: Option<i64>,
 }
 

@@ -1,4 +1,4 @@
-//! Connects [`migrate::follow`](crate::migrate::follow) with this member: the follower reads the published
+//! Connects [`migrate::follow`](crate::migrate::follow) with this member: the thread that copies from etcd reads the published
 //! view, and proposes through the shard on the log shard's executor.
 
 use std::path::PathBuf;
@@ -61,7 +61,7 @@ impl Member for Link {
             sender.send(Err(text)).ok();
             return receiver;
         }
-        // An error drops `sender`, which shows the caller that the member is stopping.
+        // A failed send drops the proposal's outcome channel, which shows the caller that the member is stopping.
         self.proposals.send(Proposal { message, outcome: sender }).ok();
         receiver
     }

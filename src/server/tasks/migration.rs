@@ -1,8 +1,8 @@
 //! Takes part in the migration of `--migrate-from`.
 //!
-//! A migration begins in an empty cluster, and its progress is in the store until it is finished. So that a member can start with
-//! the flag afterwards, it creates a file in its data directory at the beginning. Data without this file belong to another
-//! cluster, and the start is refused.
+//! A migration begins in an empty cluster, and its progress is in the store until it is finished. When it begins, each member
+//! creates the file `migrated`, which lets the member start with the flag afterwards. Data without this file are not from a
+//! migration, and a start with the flag is refused.
 
 use std::fs;
 use std::path::Path;
@@ -21,11 +21,11 @@ use crate::server::data_dir::MIGRATED;
 use crate::server::error::RunError;
 use crate::server::shard::Shard;
 
-/// Sets up the connection to the etcd of `--migrate-from`.
+/// Starts a client for the etcd of `--migrate-from`. `None` without that flag, or if the flag is ignored.
 ///
 /// # Errors
 /// A certificate or the password cannot be read. If the marker file `migrated` shows that a migration has begun
-/// earlier, this is only a warning: the credentials are not needed once it is finished.
+/// earlier, this is only a warning: the credentials are not needed once the migration is finished.
 pub fn connect(config: &Config) -> Result<Option<Client>, RunError> {
     let Some(source) = &config.migrate_from else { return Ok(None) };
     match Client::start(source) {

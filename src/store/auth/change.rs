@@ -278,7 +278,7 @@ impl Editor<'_> {
         }
         let mut record = self.role(&request.name)?.to_record();
         let permissions = &mut record.key_permission;
-        // As in etcd, only the first permission with the granted key is replaced, and only if its range end matches too.
+        // As in etcd, a grant replaces only the role's first permission with the same key, and only if its range end matches too.
         // Otherwise the grant adds a permission.
         let first = permissions.iter_mut().find(|it| it.key >= granted.key);
         match first.filter(|it| is_for(it, &granted.key, &granted.range_end)) {

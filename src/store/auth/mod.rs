@@ -16,7 +16,7 @@
 //!
 //! **Requests without a caller** come from clients without credentials and from the member itself. While authentication is
 //! enabled they may not read or write keys, nor change users. Allowed are the member's own proposals (expiry and checkpoints
-//! of leases, alarms, compactions, its name and URLs, the cluster version), and all of v2, which has its own users.
+//! of leases, alarms, compactions, its name and URLs, the cluster version), and requests that v2's own checks admit.
 //!
 //! This module neither verifies nor makes passwords and tokens: `auth` and `api` do.
 

@@ -11,8 +11,8 @@
 //! The keys attached to a lease are not checked one by one: within a range that the caller may use, the walk continues
 //! after its end. So it takes one lookup for each range of the caller, and one more.
 //!
-//! A caller without a name or with an old revision is rejected at the first key that a request names. A request without keys
-//! passes, as in etcd.
+//! A caller without a name or with an old auth revision is rejected at the first key that a request names. A request without
+//! keys passes, as in etcd.
 
 use urd_base::error::Rejected;
 use urd_base::ids::LeaseId;

@@ -73,7 +73,7 @@ impl Ranges {
         Self(merged)
     }
 
-    /// The end of the range that contains `key`.
+    /// The end of the permitted range that contains `key`. `None` if no range does.
     pub(super) fn end_at(&self, key: &[u8]) -> Option<&End> {
         let after = self.0.partition_point(|(start, _)| &start[..] <= key);
         let (_, end) = self.0.get(after.checked_sub(1)?)?;
@@ -133,7 +133,7 @@ impl Grants {
     }
 }
 
-/// Whether a permission for these keys is valid: the key and the range are not empty.
+/// Whether a permission's range is valid: `key` is not empty, and the range contains at least one key.
 pub(super) fn is_valid(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (range_end.is_empty() || range_end == OPEN_END || key < range_end)
 }

@@ -17,7 +17,7 @@ use super::ranges::{Grants, OPEN_END, Operation, Ranges};
 use crate::fault::Fault;
 use crate::keys;
 
-/// The user with all permissions, and the role that gives them.
+/// The name of the user with all permissions, and of the role that gives them.
 pub const ROOT: &str = "root";
 /// The auth revision of a new cluster.
 const FIRST_REVISION: u64 = 1;
@@ -271,7 +271,7 @@ impl Auth {
         }
     }
 
-    /// Adds a user to a set of roles, and returns the set's index.
+    /// Counts one more user with exactly these `roles`, and returns the index of that set in `combinations`.
     fn add_combination(&mut self, roles: &Arc<[String]>) -> usize {
         let mut places = self.combinations.iter_mut().enumerate();
         if let Some((at, found)) = places.find(|(_, it)| it.users > 0 && it.roles == *roles) {
@@ -420,7 +420,7 @@ impl Auth {
     }
 }
 
-/// Prints only the numbers of users and roles, since there may be many.
+/// Prints counts instead of the users and roles, since there may be many.
 impl fmt::Debug for Auth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Auth")

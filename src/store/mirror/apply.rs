@@ -32,7 +32,7 @@ use crate::work::{self, spend};
 const TTL_UNKNOWN: i64 = LEASE_TTL_MAX;
 
 impl Store {
-    /// The record that keeps etcd's leases from expiring after a migration, as of the last applied entry.
+    /// The record that keeps etcd's leases from expiring after a migration, as of the last applied entry. `None`: all may expire.
     pub fn hold(&self) -> Option<Hold> {
         self.state.hold
     }

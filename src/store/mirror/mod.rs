@@ -59,7 +59,7 @@ pub struct Mirror {
     /// Counts the attempts to switch over from etcd: how often the phase became [`Phase::Switching`].
     #[prost(uint32, tag = "9")]
     pub switches: u32,
-    /// etcd's users are copied, so it is known whether authentication is enabled. See [`Users::is_marked`].
+    /// Whether the source's users are copied, so that it is known if authentication is enabled. See [`Users::is_marked`].
     #[prost(bool, tag = "10")]
     pub has_users: bool,
     /// Number of stored parts of a revision that spans several entries. They are applied when the last part arrives.
@@ -197,7 +197,7 @@ pub struct Changes {
     /// Position of this entry, from 0, among those that carry one revision that is too large for a single entry.
     #[prost(uint32, tag = "4")]
     pub part: u32,
-    /// Whether the next raft entry has more changes of the same source revision. Readers see a revision only once it is complete.
+    /// Whether a later step has more changes of the same source revision. Readers see a revision only once it is complete.
     #[prost(bool, tag = "5")]
     pub has_more: bool,
     /// A fragment of an encoded [`Changes`] with uncompressed values, used when a single key change is too large for one raft

@@ -58,7 +58,7 @@ fn write_file(view: &View, path: &std::path::Path) -> io::Result<()> {
     })
 }
 
-/// The chunks of a snapshot for another member.
+/// Produces the chunks of a snapshot for another member: the engine's files, or a B+tree for an earlier release.
 pub enum Stream {
     Files(Box<urd_engine::Export>),
     Tree(Box<tree::Export>),

@@ -4,14 +4,14 @@
 //!
 //! The bytes come from another process, so nothing in them is trusted. A page must be sound by itself (`untrusted`), be
 //! the one that the page above refers to, and fit the others: keys rise over the whole stream, each separator lies between
-//! the keys that it separates, and sums of counted records, depth and number of records are exact. Pages come in
+//! the keys that it separates, and sums of live keys, depth and number of records are exact. Pages come in
 //! key order, so comparing each key with the one before is enough. No page can be
 //! missing or come twice, because each takes the place of one reference.
 //!
 //! # New ids
 //!
 //! A page gets its id once all pages beneath it have theirs; its references are set then. So the file has no holes and is
-//! written from front to back, and memory holds only the pages from the root to the newest one, and one run.
+//! written from front to back, and memory holds only the pages from the root to the newest one, and one long key or value.
 //!
 //! [`import`](super::import) writes the pages.
 
@@ -30,7 +30,7 @@ use super::stream::{
 };
 use super::untrusted;
 
-/// Length limit of a key or value, well above that of the largest request.
+/// Length limit of a key or value in a received B+tree, well above the size of the largest request.
 pub(super) const RUN_BYTES_MAX: usize = 64 << 20;
 /// Page ids that a received tree must leave unused, for the bitmap of free pages at the end of the file.
 const PAGES_RESERVED: u64 = 1 << 14;
@@ -232,7 +232,7 @@ impl Wanted {
     }
 }
 
-/// A received page whose children or overflow pages have not all arrived.
+/// A received page that still waits for some of its children or overflow pages.
 struct Frame {
     /// The page's id in the tree of the member that sends the snapshot.
     page: PageId,
@@ -385,7 +385,7 @@ impl Builder {
         Ok(id)
     }
 
-    /// Determines the page that must come next in the received snapshot, and queues fully verified tree pages for writing.
+    /// Returns the page that must come next in the snapshot, or `None` after the last. Queues fully verified pages for writing.
     fn advance(&mut self) -> Result<Option<Wanted>, Damage> {
         while let Some(frame) = self.stack.last_mut() {
             if frame.cell == frame.node.count() {
@@ -420,8 +420,8 @@ impl Builder {
         Ok(None)
     }
 
-    /// Finishes the tree node on top of `stack`, whose children have all arrived: gives it a new page id, queues it for writing,
-    /// and stores that id in its parent.
+    /// Finishes the tree node on top of `stack`, once all its children have arrived: gives it a new page id, queues it for
+    /// writing, and stores that id in its parent.
     fn complete(&mut self) -> Result<(), Damage> {
         let Some(Frame { page, node, .. }) = self.stack.pop() else { return Ok(()) };
         if node.kind() == Kind::Leaf {

@@ -16,7 +16,7 @@ use super::page::{
 };
 use super::run::write_run;
 
-/// Each page records the version of the copy-on-write tree in which it was written. All pages of a newly built file get this one.
+/// Each page records the version of the copy-on-write tree in which it was written. A newly built file has only this version.
 const VERSION: u64 = 1;
 
 pub(crate) struct Build {
@@ -77,7 +77,7 @@ impl Default for Build {
 }
 
 impl Build {
-    /// Adds a record. Its key must be after that of the record before.
+    /// Adds a record. Keys must ascend. `counted` says whether the record counts as a live user key.
     pub(crate) fn add(&mut self, key: &[u8], value: &[u8], counted: bool) {
         let is_next = self.records == 0 || self.last.as_slice() < key;
         assert!(is_next, "invariant: the records are added in their order");

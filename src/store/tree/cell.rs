@@ -1,7 +1,7 @@
 //! The encoding of a page's cells: one record in a leaf, one child in a branch.
 //!
 //! A cell is read and written through the same type, which borrows the page. Keys and values too long for a page leave a
-//! [`RunRef`] in the cell; a key also leaves its first bytes, which decide most comparisons without reading the run.
+//! [`RunRef`] in the cell; a key also leaves its first bytes, which decide most comparisons without its overflow pages.
 
 use urd_base::ids::PageId;
 

@@ -76,18 +76,18 @@ pub struct Meta {
     /// A counter that earlier releases raised each time they published the B+tree to readers. No page's version may exceed it.
     pub version: u64,
     pub root: PageId,
-    /// Pages from the root to a leaf, both included.
+    /// Number of pages on a path from the root to a leaf, both included.
     pub depth: u64,
     pub records: u64,
-    /// The end of the pages in use: the least length of the file, in pages.
+    /// The id after the last page in use, which is the file's minimum length in pages.
     pub end: PageId,
     /// The first page of the bitmap of free pages.
     pub free: PageId,
     pub stamp: Stamp,
 }
 
-/// The format number of the meta page `page`, if it is newer than this release reads. `None` if the number is only damaged, which
-/// shows in a checksum that matches once a known number is substituted. A newer format may change all other fields.
+/// The format number of the meta page `page`, if it is newer than this release reads. `None` also if the number is only damaged:
+/// the checksum then matches once a known number is substituted. A newer format may change all other fields.
 pub(super) fn later_format(place: PageId, page: &[u8]) -> Option<u32> {
     let format = u32_at(page, META_FORMAT_AT);
     if !page.starts_with(&MAGIC) || format <= Format::NEWEST as u32 {

@@ -7,8 +7,8 @@ use urd_base::ids::PageId;
 use super::damage::Mismatch;
 
 pub(super) const PAGE_BYTES: usize = 4096;
-/// Size of the trailer (page id and checksum) that ends each page in a file. It equals an `Arc`'s two reference counts, so that
-/// earlier releases could keep a page without its trailer in an `Arc` of exactly 4 KiB.
+/// Size of the trailer (page id and checksum) that ends each page in a file. It is as large as an `Arc`'s two reference counts,
+/// so that earlier releases could keep a page without its trailer in an `Arc` of exactly 4 KiB.
 pub(super) const TRAILER_BYTES: usize = 16;
 /// The most pages that a tree may have, live and free: one tebibyte.
 pub(super) const PAGES_MAX: u64 = 1 << 28;

@@ -36,8 +36,8 @@ pub(super) struct Map {
 impl Map {
     #[allow(unsafe_code)]
     pub(super) fn of_file(name: String, path: &Path) -> io::Result<Map> {
-        // SAFETY: the bytes must not change, and the file must not shrink. This process never writes a complete tree, and the
-        // data directory is locked. The bytes are read as `u8`, which has no invalid values.
+        // SAFETY: the bytes must not change, and the file must not shrink. This process never writes to a tree's file once it is
+        // complete, and the data directory is locked. The bytes are read as `u8`, which has no invalid values.
         let mapped = unsafe { Mmap::map(&File::open(path)?) }?;
         Ok(Map { bytes: Bytes::Mapped(mapped), name, version_max: u64::MAX })
     }

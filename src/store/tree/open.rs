@@ -1,4 +1,4 @@
-//! Opens the newest checkpoint of a file, and verifies its pages.
+//! Opens the newest checkpoint of a file, and checks its meta page.
 
 use urd_base::ids::PageId;
 use urd_base::limits::NUMBER_MAX;
@@ -57,7 +57,7 @@ pub async fn open<D: ReadDisk>(
     Ok(Some(Tree { map: map.with_versions_up_to(meta.version), meta }))
 }
 
-/// The newest valid meta page in the file.
+/// The newest valid meta page in the file. `None` if no checkpoint was completed.
 fn newest(map: &Map, warnings: &mut Vec<String>) -> Result<Option<Meta>, Failure> {
     let mut whole: Option<Meta> = None;
     let mut broken = Vec::new();

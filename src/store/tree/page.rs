@@ -7,8 +7,8 @@
 //! share. A search compares heads, which are adjacent, and reads a cell only if heads are equal; otherwise each comparison
 //! would read another cache line. A new key may shorten the prefix.
 //!
-//! The functions here keep one page sound, its sum of counted records included. They do not compare keys, because that may
-//! need a run (`read`), and trust the bytes: pages are made by this process, or verified when they are read from a file.
+//! The functions here keep one page sound, its sum of live keys included. They do not compare keys, because that may need
+//! overflow pages (`read`). They trust the bytes: pages are made by this process, or verified when they are read from a file.
 
 use std::ops::Range;
 
@@ -171,7 +171,7 @@ impl Node {
         Head::read(&self.bytes, slot_at(index) + SLOT_HEAD_AT)
     }
 
-    /// The index of the first cell with a real key: 0 in a leaf, 1 in a branch, whose empty first key means "from the beginning".
+    /// The index of the first cell with a real key: 0 in a leaf, 1 in a branch. A branch's first key is empty: no lower bound.
     #[inline]
     fn first_compared(&self) -> usize {
         match self.kind() {
@@ -267,7 +267,7 @@ impl Node {
         }
     }
 
-    /// Makes space for a cell of `len` bytes after the last cell, and returns it.
+    /// Appends a cell of `len` bytes with its slot, and returns the cell's bytes for the caller to fill.
     fn push_cell(&mut self, len: usize) -> &mut [u8] {
         assert!(
             self.gap().len() >= len + SLOT_BYTES,
@@ -296,7 +296,7 @@ impl Node {
         }
     }
 
-    /// Offset of cell `index`.
+    /// Byte offset of cell `index` in the page.
     #[inline]
     pub(super) fn slot(&self, index: usize) -> usize {
         debug_assert!(index < self.count());

@@ -1,7 +1,7 @@
 //! Finds the members of a cluster by the SRV records of a domain (`--discovery-srv`).
 //!
 //! Each record is a member with one peer URL. A host that has one record with TLS and one without is a single member with two
-//! URLs. The URLs that it advertises identify this member. DNS has no names of members, so the others get numbers, in
+//! URLs. This member finds itself by its advertised peer URLs. DNS has no names of members, so the others get numbers, in
 //! the order of their URLs.
 
 use std::collections::BTreeMap;

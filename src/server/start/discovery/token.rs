@@ -141,7 +141,7 @@ impl Registration {
         }
     }
 
-    /// Waits until a member registers at this revision or later, or until the connection ends.
+    /// Waits until a member registers at `start_revision` or later, or until the watch on the discovery cluster ends.
     async fn wait(&self, start_revision: i64) {
         let (key, range_end) = self.range();
         let create = pb::WatchCreateRequest {
@@ -168,7 +168,7 @@ impl Registration {
         std::thread::sleep(PAUSE_MIN);
     }
 
-    /// The key range in which members register at the discovery cluster.
+    /// The `key` and `range_end` of the range in which members register at the discovery cluster.
     fn range(&self) -> (Bytes, Bytes) {
         // `0` follows `/` in ASCII, so the range has exactly the keys with the prefix `members/`.
         (format!("{}/members/", self.prefix).into(), format!("{}/members0", self.prefix).into())
