@@ -49,7 +49,7 @@ fn kv_key(key: &[u8], id: ChangeId) -> Vec<u8> {
     encoded
 }
 
-/// Decodes a record of the B+tree's table of changes by revision (`rev`) into the change's id and the user key.
+/// Decodes a record of the B+tree's table of changes by revision (`rev`) into the change's id and user key. `None` if malformed.
 fn read_rev<'a>(key: &[u8], mut value: &'a [u8]) -> Option<(ChangeId, &'a [u8])> {
     let (main, sub) = key.get(1..)?.split_first_chunk()?;
     let (main, sub) = (i64::from_be_bytes(*main), u32::from_be_bytes(sub.try_into().ok()?));

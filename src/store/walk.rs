@@ -16,7 +16,7 @@ use super::work::spend;
 
 /// Cost of reading one key in the budget of a scan step, besides the bytes that it yields.
 const KEY_COST_BYTES: usize = 32;
-/// The most keys whose values are prefetched together. Values are scattered over the history, so each is a cache miss.
+/// The most values that are prefetched together. Values are scattered over the history, so each is a cache miss.
 const BATCH_MAX: usize = 32;
 
 /// A range of user keys, from `from` up to and without `to`.
@@ -88,7 +88,7 @@ impl Walk {
         if self.done { Progress::Done } else { Progress::More }
     }
 
-    /// Visits the keys of a range until `budget` is spent. True at the end of the walk.
+    /// Visits the keys of a range until `budget` is spent. Returns true if no key is left or `visit` has stopped the walk.
     fn run_range(
         &mut self,
         reader: &Reader,
@@ -170,7 +170,7 @@ pub(super) fn walk_newest<'a>(
     Poll::Ready(())
 }
 
-/// The version of one key that is visible after the change `until`.
+/// The version of `key` that is visible right after the change `until`. `None` if the key did not exist then.
 #[inline]
 pub(super) fn find<'a>(reader: &'a Reader, key: &[u8], until: ChangeId) -> Option<Live<'a>> {
     Live::of_entry(reader, reader.find(key, until.into())?)

@@ -83,7 +83,7 @@ pub fn for_each_change(
     stop.map_or(view.revision().next().min(revisions.end), Position::revision)
 }
 
-/// Calls `show` for each key change from `from` up to, but excluding, revision `end`. Returns the position where `show` breaks.
+/// Calls `show` for each change from `from` on and before revision `end`. Returns where `show` breaks, `None` if it never does.
 pub fn walk_changes(
     view: &View,
     from: Position,

@@ -42,13 +42,13 @@ pub fn none() -> CpuError {
     CpuError("no CPU to run on".to_owned())
 }
 
-/// How many CPUs the cgroups of this process allow it to keep busy (`cpu.max`, `cpu.cfs_quota_us`), rounded down,
-/// but at least one.
+/// How many CPUs the affinity mask and the cgroups' quotas (`cpu.max`, `cpu.cfs_quota_us`) let this process keep busy: rounded
+/// down, but at least one. `None` if unknown.
 fn quota() -> Option<NonZeroUsize> {
     std::thread::available_parallelism().ok()
 }
 
-/// Reduces the number of shards if they would need more than a third of the allowed memory.
+/// Reduces `shards` until they need at most a third of `memory` bytes, but not below one. Never returns `None`.
 fn within_memory(shards: NonZeroUsize, memory: u64) -> Option<NonZeroUsize> {
     let fitting = memory / (3 * BYTES_PER_SHARD);
     NonZeroUsize::new(usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, shards.get()))

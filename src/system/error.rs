@@ -1,4 +1,4 @@
-//! Why the system does not run a member or a proxy.
+//! Errors of the operating system that keep a member or a proxy from running.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

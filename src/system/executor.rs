@@ -14,8 +14,7 @@ use super::stop::{POLL_INTERVAL, Stop};
 /// Interval of a timer on every executor. glommio's executor can fall asleep with runnable tasks if its thread lost the
 /// CPU for one preemption interval. This timer wakes it.
 const WAKE_INTERVAL: Duration = Duration::from_millis(100);
-/// How long to wait for a new executor to run its first task, before starting another: glommio can go to sleep without running
-/// it.
+/// Time for a new executor to run its first task, before another is started: glommio can go to sleep without running the task.
 const EXECUTOR_START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The number in the name of the next executor's thread.

@@ -6,7 +6,7 @@
 //!
 //! Memory pressure begins after some major page faults, and lasts while the process reads pages from the disk. Prefetching looks
 //! up the keys of every write a second time, so it is on only while their look-ups often read the disk ([`REVISIONS_PER_READ`]).
-//! Merges and backups read it on other threads, and do not count.
+//! Disk reads of merges and backups are on other threads, and do not turn prefetching on.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -44,7 +44,7 @@ struct Look {
     faults: u64,
     /// Pages that were read from a disk, including read-ahead, which causes no fault.
     reads: u64,
-    /// Pages read from a disk that the log shard has waited for, or that were prefetched.
+    /// Major page faults of the log shard's thread, plus the pages that the prefetch threads have read from disk.
     misses: u64,
     revision: u64,
 }

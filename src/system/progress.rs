@@ -32,8 +32,7 @@ impl Progress {
         self.write.store(begun, Ordering::Relaxed);
     }
 
-    /// Whether each shard ran within the last `period`, and no write to the log has taken longer
-    /// than that.
+    /// Whether each shard ran within the last `period`, and no write to the log has been pending for longer than `period`.
     pub fn is_steady(&self, now: Instant, period: Duration) -> bool {
         let times = self.shards.iter().chain([&self.write]);
         let oldest = times.map(|time| time.load(Ordering::Relaxed)).min();

@@ -103,7 +103,7 @@ impl ServiceManager {
     }
 }
 
-/// The address of a path, or of a name in Linux' abstract namespace after `@`.
+/// Parses `NOTIFY_SOCKET`: an absolute path, or `@` and a name in Linux' abstract namespace.
 fn address(name: &OsString) -> io::Result<SocketAddr> {
     match name.as_bytes() {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name),

@@ -22,7 +22,7 @@ use super::otlp::{
     Span,
 };
 
-/// Most calls whose spans wait for the export. This limit and `BATCH_MAX` (spans per request) are OpenTelemetry's defaults.
+/// Most traced calls in the export queue. This limit and `BATCH_MAX` (spans per request) are OpenTelemetry's defaults.
 const QUEUED_MAX: usize = 2048;
 const BATCH_MAX: usize = 512;
 /// Number of queued calls at which their spans are sent without waiting for more.
@@ -35,7 +35,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before the only retry of a failed export.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// How long the end of the process waits for the last spans. A failed export of them is not retried.
+/// How long an exiting process waits for the export of its last spans. That export is not retried.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Queues spans for the thread that sends them to the collector. Clones share one queue.
@@ -185,7 +185,7 @@ pub struct Options {
     pub service: String,
     /// The attribute `service.instance.id` of the spans.
     pub instance: Option<String>,
-    /// How many of a million calls without a parent span are traced. Other calls are traced if their parent is sampled.
+    /// How many of a million calls without a parent span are traced. A call with a parent is traced if the parent is sampled.
     pub rate: u32,
 }
 

@@ -26,7 +26,7 @@ pub(super) struct Span {
     message: Bytes,
     /// When the call began, on the wall clock and on the monotonic clock.
     begun: (SystemTime, Instant),
-    /// The durations of a write's stages, and when its result became visible to readers.
+    /// The durations of the traced write's stages, and when it was published. `None` until then, and for other calls.
     written: Option<(Stages, Instant)>,
     /// The traced stream's requests that still wait for a response, oldest first, each with the start time of its span.
     waiting: VecDeque<(Operation, Instant)>,

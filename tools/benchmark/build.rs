@@ -1,4 +1,4 @@
-//! Makes the load generator's rings as the server's are (`src/runtime/rings.rs`), so that a measurement takes less CPU.
+//! Gives the load generator the server's io_uring setup (`src/runtime/rings.rs`), so that a measurement takes less CPU.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

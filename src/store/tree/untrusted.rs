@@ -4,7 +4,7 @@
 //! sender that computes one. So pages of a stream pass [`node`] first, and so do pages of a file that is searched for
 //! damage (`verify`).
 //!
-//! It checks single pages. `assemble` compares keys and pages.
+//! This module checks each page alone. `assemble` checks how keys and pages fit together.
 
 use urd_base::ids::PageId;
 
@@ -79,8 +79,8 @@ fn branch_cell(page: PageId, bytes: &[u8]) -> Result<(), Damage> {
     Ok(())
 }
 
-/// The bytes that a key takes in a page's record (`cell`). A long key, which is stored in overflow pages, must take exactly the
-/// size of its inline prefix and of the reference to those pages.
+/// Length of the key in a page's record (`cell`). Fails if a key that is stored in overflow pages has any other length there than
+/// its inline prefix plus the reference to those pages.
 fn key_len(page: PageId, cell: &[u8]) -> Result<usize, Damage> {
     const IN_RUN: usize = KEY_PREFIX_BYTES + RUN_REF_BYTES;
     let (is_run, len) = (cell[0] & FLAG_KEY_IN_RUN != 0, u16_at(cell, KEY_LEN_AT));

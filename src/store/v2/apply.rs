@@ -17,7 +17,7 @@ use super::record::{Record, is_dir};
 use super::request::{Action, Expiry, V2Request};
 use crate::work::{self, spend};
 
-/// A node whose expiration is before this time (the year 2000, in Unix nanoseconds) never expires, as in etcd.
+/// As in etcd, a set or create ignores an expiration before this time (the year 2000, in Unix nanoseconds).
 const EXPIRATION_MIN: i64 = 946_684_800 * 1_000_000_000;
 /// A v2 directory's contents are removed in groups of this many nodes, which bounds the memory for their names.
 const REMOVED_PER_ROUND: usize = 256;

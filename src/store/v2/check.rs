@@ -1,6 +1,6 @@
 //! Checks a view's v2 data.
 //!
-//! - Every node is in a directory. Its created index is not after its modified index, nor that after the newest index.
+//! - Every node is in a directory. Its created index <= its modified index <= the newest v2 index.
 //! - Exactly the nodes with an expiration are in the table of expirations.
 //! - All events from the oldest kept one on are there, and their size is as counted.
 

@@ -47,7 +47,7 @@ pub struct Node {
     pub value: Option<Bytes>,
     #[prost(bool, tag = "2")]
     pub dir: bool,
-    /// When the node expires, in nanoseconds of Unix time.
+    /// When the node expires, in nanoseconds of Unix time. `None` if it has no TTL.
     #[prost(sint64, optional, tag = "3")]
     pub expiration: Option<i64>,
     /// Seconds until the expiration, rounded up. 0 without one, and then omitted in JSON.

@@ -31,7 +31,7 @@ pub(super) fn find(reader: &Reader, path: &Path, index: u64) -> Result<Record, E
     Err(Error::new(ErrorCode::KeyNotFound, path.as_str(), index))
 }
 
-/// The expiration, the created index and the path of the node that expires first.
+/// The expiration (Unix nanoseconds), created index and path of the v2 node that expires first. `None` if no node has a TTL.
 pub(super) fn first_expiring(reader: &Reader) -> Option<(i64, u64, String)> {
     keys::expiring_key(reader.cursor_in(keys::EXPIRING, keys::after_all(keys::EXPIRING)).next()?.0)
 }
@@ -140,7 +140,7 @@ impl View {
         }
     }
 
-    /// Counts of write requests. Each member counts its reads itself.
+    /// The cluster's counts of v2 writes, for `/v2/stats/store`. Reads are not included: each member counts its own.
     pub fn v2_statistics(&self) -> Counts {
         self.v2().counts
     }
@@ -150,7 +150,7 @@ impl View {
         self.v2().auth_enabled
     }
 
-    /// The earliest expiration of any node, in nanoseconds of Unix time.
+    /// The earliest expiration of any v2 node, in nanoseconds of Unix time. `None` if no node has a TTL.
     pub fn v2_first_expiration(&self) -> Option<i64> {
         first_expiring(self.snapshot()).map(|(expiration, ..)| expiration)
     }

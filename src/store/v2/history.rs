@@ -94,8 +94,7 @@ pub struct Interest {
     pub path: Path,
     /// Whether the watcher also gets the events of nodes below its path.
     pub recursive: bool,
-    /// Whether hidden nodes below `path` (names that begin with `_`) match too. In etcd they do for past events, not for new
-    /// ones.
+    /// Whether hidden nodes (names that begin with `_`) below the watched path match. In etcd they do only for past events.
     pub hidden: bool,
 }
 

@@ -56,8 +56,8 @@ impl Store {
         at_once(|work| Progress::default().expire(data, request, work));
     }
 
-    /// Adds a node that does not exist yet. Its directory may be added later. `node.key` is the whole path; the path of an auth
-    /// node has the prefix of [`Path::auth`]. False: the node is invalid.
+    /// Adds an imported v2 node. Its directory may be added later. `node.key` is the whole path, for users and roles with the
+    /// prefix of [`Path::auth`]. Returns false if the node is invalid or exists already.
     pub fn put_v2_node(&mut self, node: &Node) -> bool {
         let path = Path::of_text(&node.key);
         let (modified, created) = (node.modified_index, node.created_index);
@@ -80,7 +80,7 @@ impl Store {
 }
 
 impl View {
-    /// The index of the oldest kept event; the one after the newest change if there is none.
+    /// The lowest v2 index from which the event history is complete. At most one more than the newest v2 index.
     pub fn v2_first_event(&self) -> u64 {
         self.v2().first
     }

@@ -15,7 +15,7 @@ const ESCAPE: u8 = 0x01;
 const ESCAPED_SEPARATOR: u8 = 0x01;
 const ESCAPED_ESCAPE: u8 = 0x02;
 
-/// The key of the node at `path`; for the root, the common prefix of all nodes.
+/// The table key of the v2 node at `path`. For the root, the common prefix of all nodes except users and roles.
 pub(super) fn node(path: &str) -> Vec<u8> {
     let (space, path) = match path.strip_prefix(path::AUTH) {
         Some(path) => (AUTH, path),
@@ -110,7 +110,7 @@ pub(crate) fn is_sound(key: &[u8]) -> bool {
     path(key).is_some() || history_key(key).is_some() || expiring_key(key).is_some()
 }
 
-/// The first key after all that begin with `prefix`, whose last byte must not be `FF`.
+/// The first key after all that begin with `prefix`. The last byte of `prefix` must not be `FF`.
 pub(super) fn after_all(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     *end.last_mut().expect("invariant: a key has its table") += 1;

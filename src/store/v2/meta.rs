@@ -1,4 +1,4 @@
-//! v2's position and counts, in one record of the tables.
+//! v2's index and counters, in one record of the tables.
 //!
 //! ```text
 //! index    8        the newest index
@@ -25,7 +25,7 @@ const FIRST_INDEX: u64 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Numbers {
     pub index: u64,
-    /// Index of the oldest kept event. Invariant: at most one more than `index`.
+    /// The lowest v2 index from which the event history is complete. At most one more than the newest v2 index.
     pub first: u64,
     pub(super) bytes: u64,
     pub(super) counts: Counts,

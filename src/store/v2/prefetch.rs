@@ -61,7 +61,7 @@ impl Prefetch<'_> {
         }
     }
 
-    /// Looks up the node at `key`, and with `content` the directory's contents. Returns the node's created index.
+    /// Prefetches the v2 node at `key`, and with `content` all nodes below it. Returns its created index, if it was read.
     fn nodes(&mut self, key: &[u8], content: bool) -> Option<u64> {
         let mut created = None;
         for (found, value) in self.view.snapshot().cursor_at(key) {

@@ -95,7 +95,7 @@ impl Record {
     }
 }
 
-/// Whether a record is that of a directory.
+/// Whether the encoded v2 node is a directory.
 pub(super) fn is_dir(bytes: &[u8]) -> bool {
     bytes.first().is_some_and(|flags| flags & DIR != 0)
 }

@@ -14,10 +14,10 @@ pub enum Action {
     CreateInOrder = 2,
     /// Changes an existing node. For a directory only the expiration can change.
     Update = 3,
-    /// Changes a file if it has `prev_value` and `prev_index`.
+    /// Changes a file if its value and modified index match the request's `prev_value` and `prev_index`.
     CompareAndSwap = 4,
     Delete = 5,
-    /// Removes a file if it has `prev_value` and `prev_index`.
+    /// Removes a file if its value and modified index match the request's `prev_value` and `prev_index`.
     CompareAndDelete = 6,
 }
 

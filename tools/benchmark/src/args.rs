@@ -203,7 +203,7 @@ impl Amount {
 pub(crate) struct Limits {
     pub(crate) rate: u64,
     pub(crate) total: Option<u64>,
-    /// The number of requests if the command line limits neither their number nor the duration.
+    /// The number of requests if the command line limits neither their number nor the duration. `None`: no limit.
     pub(crate) total_default: Option<u64>,
 }
 

@@ -38,7 +38,7 @@ pub(crate) async fn log_in(
     Err(format!("--user: no endpoint responds{reasons}"))
 }
 
-/// Finds the leader, and also returns the endpoints of all members. Those in `given` come first, because the client URLs from
+/// Returns the leader's endpoint, and the endpoints of all members. Endpoints in `given` come first, because the client URLs from
 /// MemberList may be unreachable from here.
 pub(crate) async fn leader(
     given: &[Endpoint],

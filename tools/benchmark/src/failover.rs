@@ -26,9 +26,9 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// A connection with open calls counts as failed after receiving nothing for this long. It exceeds etcd's request timeout of 7 s,
 /// so that etcd's more precise error arrives first.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(8);
-/// Timeout of a request whose connection still receives data. Kubernetes' API servers have the same timeout.
+/// Timeout of a request on a connection that still receives data. Kubernetes' API servers have the same timeout.
 pub(crate) const REQUEST_MAX: Duration = Duration::from_secs(60);
-/// The run ends after this time without any response.
+/// Reconnecting stops after this time without a successful response on any connection.
 pub(crate) const HOPELESS_AFTER: Duration = Duration::from_secs(60);
 
 /// Tells whether an error is transient, so that the request may succeed at another member or later.
@@ -81,12 +81,12 @@ impl Served {
         self.longest_without_ns.fetch_max(now_ns.saturating_sub(last_ns), Ordering::Relaxed);
     }
 
-    /// The longest time without a response in a run that ended at `end_ns`.
+    /// The longest time without a successful response in a run that ended at `end_ns`.
     pub(crate) fn longest_without_ns(&self, end_ns: u64) -> u64 {
         self.longest_without_ns.load(Ordering::Relaxed).max(self.since_last_ns(end_ns))
     }
 
-    /// Whether there was no response for [`HOPELESS_AFTER`].
+    /// Whether there was no successful response for [`HOPELESS_AFTER`].
     pub(crate) fn is_hopeless(&self, now_ns: u64) -> bool {
         Duration::from_nanos(self.since_last_ns(now_ns)) >= HOPELESS_AFTER
     }
@@ -110,7 +110,7 @@ pub(crate) struct Failover {
     pub(crate) plan: FailoverPlan,
     /// When the last search for the leader began, and its result: the leader's index in the list of endpoints.
     leader: RefCell<Option<(Instant, Result<usize, String>)>>,
-    /// A task is looking for the leader.
+    /// Whether a task is querying the members for the leader. Other tasks wait meanwhile.
     asking: Cell<bool>,
 }
 

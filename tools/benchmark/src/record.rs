@@ -13,7 +13,7 @@ pub(crate) struct Record {
     pub(crate) histogram: Histogram<u64>,
     seconds: Vec<SecondSums>,
     pub(crate) error_counts: BTreeMap<String, u64>,
-    /// Errors after which the request was sent again.
+    /// How often each error occurred that `--survive-failover` tolerates, by its text.
     pub(crate) survived_counts: BTreeMap<String, u64>,
     pub(crate) message_bytes: u64,
     pub(crate) bytes_sent: u64,
@@ -22,7 +22,7 @@ pub(crate) struct Record {
     pub(crate) end_ns: u64,
     kinds: BTreeMap<&'static str, Kind>,
     pub(crate) counters: BTreeMap<&'static str, u64>,
-    /// Latencies over time, for `--report`.
+    /// Latencies over time. `None` without `--report`.
     pub(crate) latencies: Option<Latencies>,
 }
 

@@ -35,7 +35,7 @@ pub(crate) enum Task {
 /// The results of a run.
 pub(crate) struct Finished {
     pub(crate) report: Report,
-    /// Latencies over time, for `--report`.
+    /// Latencies over time. `None` without `--report`.
     pub(crate) latencies: Option<Latencies>,
     pub(crate) begin: Instant,
 }

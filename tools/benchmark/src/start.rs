@@ -18,7 +18,7 @@ const CONNECTING_MAX: usize = 64;
 /// A barrier at which the load threads wait, so that all start at the same time.
 pub(crate) struct Gate {
     barrier: Barrier,
-    /// Whether a load thread could not connect. If so, no thread starts the run.
+    /// Whether a load thread could not connect or prepare its scenario. If so, no thread starts the run.
     failed: AtomicBool,
     pub(crate) begin: OnceLock<Begin>,
 }
@@ -60,7 +60,6 @@ impl Gate {
     }
 }
 
-/// Creates an executor. The error's text says how to fix it.
 pub(crate) fn executor() -> Result<Executor, String> {
     Executor::new().map_err(|error| error.to_string())
 }

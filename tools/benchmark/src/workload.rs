@@ -2,7 +2,7 @@
 //!
 //! Keys are made as in etcd's benchmark tool: a number in the key space as a signed varint, then zeros. That tool does
 //! not clear its buffer between keys, so a short varint may be followed by the end of a longer one, and there are more
-//! keys than `--key-space-size`. Here there are not.
+//! keys than `--key-space-size`. This tool stays within the key space.
 
 use bytes::Bytes;
 use urd_proto::etcdserverpb::{PutRequest, RangeRequest};

@@ -19,7 +19,7 @@ pub fn parse<C: Parser>() -> C {
     try_parse(std::env::args_os().collect(), |command| command).unwrap_or_else(|error| error.exit())
 }
 
-/// Parses `line` with the clap command that `adapt` makes of `C`'s. Unlike [`parse`], returns the error or the help.
+/// Parses `line`, after `adapt` has modified `C`'s clap command. Unlike [`parse`], returns the error or the help.
 pub fn try_parse<C: Parser>(
     line: Vec<OsString>,
     adapt: fn(Command) -> Command,

@@ -47,7 +47,7 @@ pub fn escape_path(path: &str) -> String {
     escape(path, |byte| b"-_.~/$&+,:;=@".contains(&byte))
 }
 
-/// Names and values as a query or form.
+/// URL-encodes pairs of names and values, for a query string or a form body.
 pub fn form(pairs: &[(&str, String)]) -> String {
     let escape = |text: &str| escape(text, |byte| b"-_.~ ".contains(&byte)).replace(' ', "+");
     let pairs = pairs.iter().map(|(name, value)| format!("{}={}", escape(name), escape(value)));

@@ -46,8 +46,8 @@ pub fn is_leader(status: &StatusResponse) -> bool {
     member != 0 && member == status.leader
 }
 
-/// The index of the leader in `statuses`. If two members report that they lead, the one with the higher term does: the
-/// other is cut off.
+/// The index of the leader in `statuses`, or `None` if no member reports that it leads. If several do, the highest term wins: the
+/// others are deposed leaders.
 pub fn leader<'a>(statuses: impl Iterator<Item = Option<&'a StatusResponse>>) -> Option<usize> {
     let leading = |(nth, status): (usize, Option<&StatusResponse>)| {
         status.filter(|status| is_leader(status)).map(|status| (status.raft_term, nth))

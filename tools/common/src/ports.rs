@@ -12,7 +12,7 @@ const COUNT: u16 = 14_000;
 
 static OFFSET: AtomicU16 = AtomicU16::new(0);
 
-/// A port of 127.0.0.1 without a listener. Each call in a process returns another one.
+/// A port of 127.0.0.1 without a listener. The first 2,000 ports that a process tries are all different.
 pub fn free() -> u16 {
     // Start at a port that depends on the process id, so that concurrent processes try different ports.
     let start = (std::process::id() % u32::from(COUNT)) as u16;

@@ -1,4 +1,4 @@
-//! Child processes that never outlive this one, and what the kernel reports about processes in `/proc`.
+//! Child processes that are killed when this one drops them or is interrupted, and process statistics from `/proc`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -66,7 +66,7 @@ impl Child {
         Ok(ended)
     }
 
-    /// Waits for the child to end, for at most `timeout`.
+    /// Waits for the child to end, and returns its exit status. `None` if it still runs after `timeout`.
     pub fn wait(&mut self, timeout: Duration) -> io::Result<Option<ExitStatus>> {
         let deadline = Instant::now() + timeout;
         loop {

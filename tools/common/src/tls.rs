@@ -90,8 +90,8 @@ impl ClientTls {
         ClientTls { configured: None, plain: Arc::default(), protocol }
     }
 
-    /// The encryption of connections to `target`, or `None`. Like etcdctl, a client that uses TLS for its `first`
-    /// endpoint uses it for all, whatever their schemes are.
+    /// The TLS settings for connections to `target`, or `None` for plain text. Like etcdctl, a client that uses TLS for its
+    /// `first` endpoint uses it for all, whatever their schemes are.
     pub fn encryption(
         &self,
         target: &Target,
@@ -122,8 +122,8 @@ impl ClientTls {
     }
 }
 
-/// The first cause of an error, for use in a sentence: `connection refused` instead of `transport error`. A TLS error comes
-/// with advice on how to fix it.
+/// The root cause of an error, for use in a sentence: `connection refused` instead of `transport error`. A TLS error comes with
+/// advice on how to fix it.
 pub fn first_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let plain = || within_sentence(&causes(error).last().unwrap_or(error).to_string());
     causes(error).find_map(explain).unwrap_or_else(plain)
@@ -163,7 +163,7 @@ pub(crate) fn explain(error: &(dyn std::error::Error + 'static)) -> Option<Strin
 
 const NO_TLS: &str = "the server does not speak TLS at this address";
 
-/// The error for a server that has refused the handshake. `None` unless `text` is that of a received alert.
+/// Explains why a server has refused the TLS handshake. `None` unless the error `text` reports a received TLS alert.
 fn refused(text: &str) -> Option<String> {
     let (_, alert) = text.split_once(ALERT_RECEIVED)?;
     Some(match alert.contains("certificate") {

@@ -30,7 +30,7 @@ impl Axis {
         Axis { unit, scale: Scale::Linear { to, step } }
     }
 
-    /// A logarithmic axis whose round bounds enclose `values`. Values below `LOWEST`, such as zero, are drawn at the bottom.
+    /// A logarithmic axis with round bounds around `values`. Values below `LOWEST`, such as zero, are drawn at the bottom.
     pub(super) fn logarithmic(unit: Unit, values: impl Iterator<Item = f64> + Clone) -> Axis {
         let lowest = values.clone().fold(f64::INFINITY, f64::min).max(LOWEST);
         let highest = values.fold(lowest, f64::max);

@@ -1,4 +1,4 @@
-//! The data of a page, which has them as JSON too: another page reads them there.
+//! The data of an HTML report. The report also embeds them as JSON, which `--report-compare` reads.
 
 use super::members::Member;
 use super::setup::Setup;

@@ -1,4 +1,4 @@
-//! CPU and memory of the servers, which a thread for each reads from `/metrics` every second.
+//! CPU and memory use of the servers. One thread per server reads them from `/metrics` every second.
 
 use crate::args::Common;
 use crate::report::timeline::Timeline;
@@ -23,7 +23,7 @@ pub(crate) struct Member {
     pub(crate) program: String,
     /// The first error of reading the server's `/metrics`, if no read succeeded.
     pub(crate) error: Option<String>,
-    /// CPU time that the server used during the benchmark run.
+    /// CPU time that the server used during the benchmark run. `None` if a sample is missing, or a restart lowered the counter.
     pub(crate) cpu_seconds: Option<f64>,
     /// CPU cores in use in each interval of the timeline. `None` while the server does not respond.
     pub(crate) cpu: Vec<Option<f64>>,
@@ -144,7 +144,7 @@ impl Samples {
         }
     }
 
-    /// The server's CPU time and memory at time `at`, interpolated linearly between the samples around it.
+    /// The server's CPU time and memory at time `at`, interpolated between the samples around it. `None` if either has failed.
     fn at(&self, at: Instant) -> Option<Sample> {
         let next = self.samples.partition_point(|(time, _)| *time < at);
         let (end, after) = *self.samples.get(next).or(self.samples.last())?;

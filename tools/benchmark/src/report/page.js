@@ -1,9 +1,9 @@
 'use strict';
-// Values under the pointer, and the table of all values. The rest of the page works without this script.
+// Shows a plot's values under the pointer, and the table of all values. The rest of the report works without this script.
 
 const runs = JSON.parse(document.getElementById('runs').textContent);
 
-// The same forms as in unit.rs.
+// Formats numbers as `unit.rs` does.
 const digits = (value) =>
   value === 0 ? '0' : value < 9.995 ? value.toFixed(2) : value < 99.95 ? value.toFixed(1) : Math.round(value).toLocaleString('en');
 const scaled = (units) => (value) => {

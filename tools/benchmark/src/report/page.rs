@@ -1,4 +1,4 @@
-//! The page of one run, or of two beside each other.
+//! Renders the HTML report of one run, or of two runs side by side.
 
 use super::axis::{Across, Axis};
 use super::document::{self, BEGIN, Curve, END, POINTS_PER_NINE, Run};
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
 
-/// Renders the HTML report. `runs` has the new run first, then that of `--report-compare`, if any.
+/// Renders the HTML report. `runs` has the new run first, then the run from `--report-compare`, if any.
 pub(super) fn page(runs: &[&Run]) -> Result<String, String> {
     let plots = [
         throughput(runs),
@@ -113,7 +113,7 @@ fn timed(
     Series { run, shade, name: name.into(), path: path.into(), points }
 }
 
-/// Duration of the longest run.
+/// Duration of the longest run in seconds, at least 0.1.
 fn end(runs: &[&Run]) -> f64 {
     const SECONDS_MIN: f64 = 0.1;
     runs.iter().map(|run| run.timeline.seconds).fold(SECONDS_MIN, f64::max)
@@ -334,7 +334,7 @@ fn servers(runs: &[&Run]) -> String {
     ])
 }
 
-/// A small plot for each kind of request or event, unless there is only one.
+/// Renders a small latency plot for each kind of request or event. Empty if there is only one kind.
 fn kinds(runs: &[&Run]) -> String {
     let mut names: Vec<&str> = Vec::new();
     for kind in runs.iter().flat_map(|run| &run.report.kinds) {

@@ -93,7 +93,7 @@ impl Latencies {
 pub(crate) struct Timeline {
     /// Duration of the run.
     pub(crate) seconds: f64,
-    /// Seconds of each interval but the last.
+    /// Length of an interval of the timeline, in seconds. The last interval may differ.
     pub(crate) interval: usize,
     /// Successful requests per second, for each interval of the timeline.
     pub(crate) rate: Vec<f64>,

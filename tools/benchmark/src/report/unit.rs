@@ -1,4 +1,4 @@
-//! Numbers as the page shows them. `page.js` has the same forms.
+//! Formats numbers for the HTML report. `page.js` formats them in the same way.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unit {

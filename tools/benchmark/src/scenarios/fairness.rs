@@ -82,7 +82,7 @@ pub(crate) struct Fairness {
     value: Bytes,
 }
 
-/// The thread whose clients list all keys in a loop, with the flags that start and stop them.
+/// The thread of the clients that list all keys in a loop, with the flags that start and stop them.
 struct Listers {
     begins: Arc<AtomicBool>,
     stops: Arc<AtomicBool>,

@@ -105,7 +105,7 @@ impl Keeper {
         self.sent.update(|sent| sent + 1);
         let kept = self.ask(lease).await;
         if kept.is_err() {
-            // Open a new stream after an error, so that a delayed response is not taken for that of the next keepalive.
+            // Open a new stream after an error, so that a delayed response is not matched with the next keepalive.
             self.stream.replace(Rc::new(open(&self.channel)));
         }
         kept

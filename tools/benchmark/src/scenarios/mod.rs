@@ -1,7 +1,7 @@
 //! Workloads with several steps or streams. Each file has the flags and the steps of one.
 //!
-//! A scenario checks its flags when it is created. Then it runs once on every thread, with that thread's [`Site`]. It
-//! has the state that threads share.
+//! A scenario checks its flags when it is created. Then it runs once on every thread, with that thread's [`Site`].
+//! The scenario holds the state that threads share.
 
 pub(crate) mod connect;
 pub(crate) mod fairness;

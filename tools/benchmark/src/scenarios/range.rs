@@ -35,7 +35,7 @@ pub(super) type Take<'a> = &'a mut dyn FnMut(KeyValue);
 /// Error text for a broken `RangeStream`. With `--survive-failover`, the range is then read again.
 pub(super) const INTERRUPTED: &str = "the stream was interrupted";
 
-/// Start of the error of a server without RangeStream.
+/// The beginning of the error text for a server that does not implement `RangeStream`.
 pub(super) const NO_RANGE_STREAM: &str = "the server has no RangeStream";
 
 impl Range {

@@ -1,4 +1,4 @@
-//! `--server-pid` of the workloads with many watchers: the server's memory for each of them.
+//! `--server-pid` of the workloads with many watchers: the server's memory per watcher.
 
 use super::site::Site;
 use clap::Args;

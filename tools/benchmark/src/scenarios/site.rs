@@ -328,8 +328,8 @@ impl Site {
         record.kind(kind).failed();
     }
 
-    /// Calls a method and returns the time of the response. With `--survive-failover` it repeats the call after errors
-    /// that another member would not give, so a write may be applied twice.
+    /// Calls `method`, and returns the response with its arrival time. With `--survive-failover`, retries after transient errors,
+    /// so a write may be applied twice.
     pub(crate) async fn call<Q: Message, R: Message + Default>(
         &self,
         channel: &Channel,

@@ -7,8 +7,8 @@
 //! |---|---|---|
 //! | `c`, read committed | current values | none |
 //! | `r`, repeatable reads | current values | the keys read are unchanged |
-//! | `s`, serializable | at the first one's revision | the keys read are unchanged |
-//! | `ss`, serializable snapshot | at the first one's revision | the same, and the keys written are unchanged since that revision |
+//! | `s`, serializable | at the first read's revision | the keys read are unchanged |
+//! | `ss`, serializable snapshot | at the first read's revision | the same, and the keys written are unchanged since that revision |
 //!
 //! At `s` and `ss` a failed transaction reads the keys for the next attempt.
 //!
@@ -174,7 +174,7 @@ impl Requests for Stm {
         "stm"
     }
 
-    /// Repeats the transaction until it succeeds.
+    /// Repeats STM transaction `number` until it commits, at most `ATTEMPTS_MAX` times. Returns the time of the last response.
     async fn send(&self, site: &Site, client: &Client, number: u64) -> Result<Instant, String> {
         let keys = self.keys(number);
         let mut read = None;

@@ -1,7 +1,7 @@
 //! `watch-get`: serializable gets while watchers catch up from an old revision.
 //!
 //! Before the clock starts, a key is put a few times. Then watchers start at the first of these revisions. Until each
-//! has all events, the clients get another key on their own connections. The report has the gets, the creations, and
+//! has all events, the clients get another key over a separate connection. The report has the gets, the creations, and
 //! the time from each watcher's creation to its last event (catch-up).
 
 use super::messages::{get, put};

@@ -3,8 +3,8 @@
 //! Writers record each acknowledged write by its revision ([`Writes`]). A watcher looks up there when an event's write
 //! was acknowledged, on any thread.
 //!
-//! Every write has its own revision. So the events of a watcher must have ascending revisions, and their number must be
-//! that of the acknowledged writes to what it watches.
+//! Every write has its own revision. So the events of a watcher must have ascending revisions, and their number must equal
+//! the number of acknowledged writes to its key or prefix.
 
 use super::site::{Method, Site, within};
 use bytes::Bytes;

@@ -72,7 +72,7 @@ struct Shared {
     login: RefCell<LoginState>,
     /// Wakes the task that drives the connection.
     waker: RefCell<Option<Waker>>,
-    /// The reason why the channel has no connection any more.
+    /// Why reconnecting has failed for good. `None` while the channel is connected or reconnecting.
     dead: RefCell<Option<String>>,
     bytes_sent: Cell<u64>,
     bytes_received: Cell<u64>,
@@ -124,7 +124,7 @@ struct CallState {
 struct Link {
     transport: Transport,
     connection: Connection<Rc<Call>>,
-    /// Calls with a stream of responses.
+    /// The open calls that receive a stream of responses, by HTTP/2 stream id.
     streams: HashMap<u32, Rc<Call>>,
     /// The connection has received a response.
     used: bool,

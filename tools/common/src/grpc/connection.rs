@@ -33,7 +33,7 @@ use urd_proto::http2::hpack::{Decoder, Fields, HeaderError};
 
 /// Limit of a header block in several CONTINUATION frames.
 const HEADER_BLOCK_BYTES_MAX: usize = 64 * 1024;
-/// Limit of unsent bytes while no call is open. It ends a connection whose server sends PING or SETTINGS but reads no ACKs.
+/// Limit of unsent bytes while no call is open. Exceeding it ends the connection: the server reads no ACKs of PING or SETTINGS.
 const ANSWERS_BYTES_MAX: usize = 1024 * 1024;
 
 /// Why a connection cannot continue. All its open calls fail.
@@ -61,7 +61,7 @@ pub struct Arrived {
     pub message: Vec<u8>,
 }
 
-/// Data of a stream that the peer's windows do not admit yet.
+/// Request bytes of an HTTP/2 stream that wait for the server's flow-control windows.
 struct Upload {
     stream: u32,
     /// The request messages to send on the HTTP/2 stream, each with gRPC's 5-byte prefix.
@@ -74,7 +74,7 @@ struct Upload {
     ends: bool,
 }
 
-/// The peer's settings.
+/// The server's HTTP/2 settings.
 struct Peer {
     /// False until SETTINGS arrive. No call may start before, as the limits are unknown.
     known: bool,
@@ -113,7 +113,7 @@ pub struct Connection<T> {
     /// The gRPC calls that have not ended, by HTTP/2 stream id.
     streams: StreamMap<T>,
     stream_next: u32,
-    /// Bytes left in the peer's window of the connection.
+    /// Bytes that the server's connection-level flow-control window still admits.
     send_window: i64,
     /// Requests with bytes left to send.
     uploads: VecDeque<Upload>,
@@ -165,7 +165,7 @@ impl<T> Connection<T> {
         &mut self.output
     }
 
-    /// Whether the peer's settings have arrived, so that calls may start.
+    /// Whether the server's SETTINGS have arrived, so that calls may start.
     pub fn is_open(&self) -> bool {
         self.peer.known
     }
@@ -237,7 +237,7 @@ impl<T> Connection<T> {
         stream
     }
 
-    /// Starts a streaming call, whose messages go through [`send`](Self::send). `path` indexes the gRPC methods that the
+    /// Starts a streaming call, and returns its stream id for [`send`](Self::send). `path` indexes the gRPC methods that the
     /// connection was created with. [`capacity`](Self::capacity) must be above 0.
     pub fn open_stream(&mut self, path: usize, context: T) -> u32 {
         let stream = self.begin(path, Keep::Each, context);
@@ -270,7 +270,7 @@ impl<T> Connection<T> {
         stream
     }
 
-    /// Sends as much of the waiting data as the peer's windows admit.
+    /// Sends as many pending request bytes as the server's flow-control windows admit.
     fn upload(&mut self) {
         let (peer, window, output) = (&self.peer, &mut self.send_window, &mut self.output);
         // Send pending request bytes. Drop those of calls that were reset or already have a response.

@@ -23,13 +23,13 @@ const BRIEF_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct Dial {
     pub address: Address,
-    /// The `host:port` of `address`. It is looked up again if connecting to the address fails.
+    /// The server's `host:port`, which is resolved again if connecting to `address` fails. `None` for a unix socket.
     pub name: Option<String>,
     pub head: RequestHead,
     pub timeout: Duration,
     /// The TLS settings. `None` for a connection without TLS.
     pub encryption: Option<Encryption>,
-    /// The login whose token is sent with each request.
+    /// The source of the auth token that each request carries. `None` without credentials.
     pub login: Option<Arc<Login>>,
 }
 

@@ -84,7 +84,7 @@ fn put_own_fields(block: &mut Vec<u8>, path: &str) {
 pub struct HeadEncoder {
     head: RequestHead,
     table: Table,
-    /// The number of header fields added to the peer's HPACK dynamic table so far. The newest has the lowest index.
+    /// The number of header fields added to the server's HPACK dynamic table so far. The newest has the lowest index.
     entered: usize,
     /// The insertion number, in the HPACK dynamic table, of the first header field that all calls share. `None` until added.
     shared_entered: Option<usize>,
@@ -92,7 +92,7 @@ pub struct HeadEncoder {
     path_entered: Vec<Option<usize>>,
     /// For each gRPC method: the encoded header block that further calls reuse. Empty until it is first needed.
     ready: Vec<Vec<u8>>,
-    /// A header block that changes the peer's HPACK dynamic table, and so is sent only once.
+    /// A header block that changes the server's HPACK dynamic table, and so is sent only once.
     once: Vec<u8>,
 }
 
@@ -134,7 +134,7 @@ impl HeadEncoder {
         self.head.token.number
     }
 
-    /// Handles the peer's limit for the dynamic table. Below the default size, the encoder stops using the table.
+    /// Handles the server's limit for the HPACK dynamic table. Below the default size, the encoder stops using the table.
     pub(super) fn table_size(&mut self, bytes: usize) {
         if bytes < TABLE_BYTES_DEFAULT && self.table == Table::Usual {
             self.table = Table::ToBeEmptied;
@@ -174,7 +174,7 @@ impl HeadEncoder {
         std::iter::once(path_field(self.head.paths[path])).chain(self.head.shared_fields())
     }
 
-    /// Encodes a header block that adds missing fields to the peer's HPACK dynamic table and refers to those already in it.
+    /// Encodes a header block that adds missing fields to the server's HPACK dynamic table and refers to those already in it.
     fn entering(&mut self, path: usize) -> Vec<u8> {
         let shared_entered = self.shared_entered;
         let mut block = POST_HTTP.to_vec();

@@ -65,7 +65,7 @@ enum Ended {
     /// The watch cannot resume, because its next revision is compacted. The cache must list all objects again.
     Compacted,
     Lost(CallError),
-    /// The server sent an invalid message.
+    /// The server sent an invalid message, cancelled the watch, or ended the stream.
     Wrong(String),
 }
 
@@ -273,7 +273,7 @@ impl Cache {
         Ok(())
     }
 
-    /// Waits until the cache has `revision`, and compares it with the objects `listed` at it. All writes must have ended.
+    /// Waits until the cache reaches `revision`, and compares it with that revision's objects, `listed`. Writes must be over.
     pub(super) async fn check(&self, listed: &Entries, revision: i64) -> Result<(), String> {
         let timeout = self.plan.args.watching.event_timeout;
         let as_new = async {

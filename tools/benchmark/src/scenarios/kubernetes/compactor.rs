@@ -21,7 +21,7 @@ struct Last {
     revision: i64,
 }
 
-/// Compacts at every `interval` until a request fails.
+/// Compacts at every `interval` until a request fails. Returns that error.
 pub(super) async fn run(site: &Site, client: &Client, interval: Duration) -> String {
     let mut last = Last::default();
     loop {

@@ -232,7 +232,7 @@ impl Part {
         Ok(read.at)
     }
 
-    /// Creates an Event object.
+    /// Creates a Kubernetes Event object. Returns the time of the response.
     async fn record(&self, client: &Client, number: u64) -> Result<Instant, String> {
         let lease = self.lease(client).await?;
         let name = format!("{}{:x}.{number:x}", self.plan.args.event_prefix, self.plan.run);
@@ -247,7 +247,7 @@ impl Part {
         }
     }
 
-    /// The lease for one more Event object.
+    /// The lease id for a new Kubernetes Event object. Grants a new lease once the shared one is full or a minute old.
     async fn lease(&self, client: &Client) -> Result<i64, String> {
         let lease = match self.lease.get().filter(Lease::is_good) {
             Some(lease) => lease,

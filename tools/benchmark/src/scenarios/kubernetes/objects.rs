@@ -24,7 +24,7 @@ impl Objects {
         Objects { present: Vec::new(), absent: Vec::new(), next: first, step }
     }
 
-    /// Returns `wanted`, or `Create` if `wanted` needs an existing Kubernetes object and all are in use by other operations.
+    /// Returns `wanted`, or `Create` if `wanted` needs an existing Kubernetes object and this thread has no idle one.
     pub(super) fn possible(&self, wanted: Operation) -> Operation {
         let needs_one = matches!(wanted, Operation::Update | Operation::Delete | Operation::Get);
         if needs_one && self.present.is_empty() { Operation::Create } else { wanted }

@@ -191,7 +191,7 @@ impl Kubernetes {
         error.contains("required revision has been compacted")
     }
 
-    /// Lists all objects over `channel`. Passes each to `take`.
+    /// Lists all objects over `channel`, and folds them into a `T` with `take`. Returns it with the list's revision and counts.
     pub(super) async fn list_with<T: Default>(
         &self,
         site: &Site,

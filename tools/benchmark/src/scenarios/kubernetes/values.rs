@@ -38,7 +38,7 @@ impl Values {
         self.value(bytes, drawn, mixed(number, revision.unsigned_abs()))
     }
 
-    /// A small value, for Event objects.
+    /// The value of Kubernetes Event object `number`: 1 KiB, or `--val-size` if given.
     pub(super) fn record(&self, number: u64) -> Bytes {
         let bytes = self.bytes.unwrap_or(BYTES_MIN as u32);
         self.value(bytes as usize, self.drawn(number), mixed(!self.seed, number))
