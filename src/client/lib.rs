@@ -158,8 +158,19 @@ impl Client {
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        self.run(move |endpoints| async move { endpoints.unary(timeout, path, request).await })
-            .await
+        self.unary_raw(timeout, path, Raw::of(&request)).await?.parse()
+    }
+
+    /// Makes a unary call with an encoded request and response. The box keeps this code out of the callers' crates.
+    fn unary_raw(
+        &self,
+        timeout: Duration,
+        path: &'static str,
+        request: Raw,
+    ) -> Pin<Box<dyn Future<Output = Result<Raw, Status>> + Send + '_>> {
+        Box::pin(
+            self.run(move |endpoints| async move { endpoints.unary(timeout, path, request).await }),
+        )
     }
 
     /// Connects to an endpoint, unless there is a connection.
