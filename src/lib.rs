@@ -1,7 +1,7 @@
 //! Urd, a durable key-value store for metadata that speaks etcd's APIs.
 //!
 //! This crate has the front end, and assembles the other crates into the [`server`] and the two proxies ([`proxy`]). The binary
-//! (`main.rs`) parses its arguments into a [`config::Config`] and calls [`server::run`]. `docs/architecture.md` describes the
+//! (`main.rs`) parses its arguments into a [`urd_config::Config`] and calls [`server::run`]. `docs/architecture.md` describes the
 //! modules and the path of a request.
 //!
 //! # What it may know
@@ -18,7 +18,6 @@
 pub mod api;
 mod audit;
 pub mod auth;
-pub mod config;
 pub mod fair;
 pub mod logging;
 mod metrics;
@@ -35,7 +34,7 @@ mod traces;
 /// The command line of the binary, for its manual pages and completion scripts.
 #[must_use]
 pub fn command() -> clap::Command {
-    urd_base::manual::ManualCommand::add_to(config::command().subcommands(proxy::commands()))
+    urd_base::manual::ManualCommand::add_to(urd_config::command().subcommands(proxy::commands()))
 }
 
 #[cfg(test)]

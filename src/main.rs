@@ -4,9 +4,9 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use urd::config::{Config, Loaded};
 use urd::{logging, proxy, server};
 use urd_base::manual;
+use urd_config::{Config, Loaded};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -28,11 +28,12 @@ use std::time::Duration;
 
 use urd_base::ownership;
 use urd_base::queue::Queue;
+use urd_config::log::Rotation;
 
 use self::record::Record;
 pub use self::writer::Status;
 use self::writer::{QUEUED_BYTES_MAX, Writer};
-use crate::logging::{Rotation, Sink};
+use crate::logging::Sink;
 
 /// How long an exiting process waits for the queued audit records to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);

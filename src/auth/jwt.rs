@@ -23,9 +23,8 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use thiserror::Error;
 use urd_base::pem;
+use urd_config::auth::{Algorithm, JwtOptions};
 use x509_parser::prelude::{FromDer, X509Certificate};
-
-use super::options::{Algorithm, JwtOptions};
 
 /// Signed with the private key and verified with the public key at the start, to detect keys that are not a pair.
 const PROBE: &[u8] = b"urd";

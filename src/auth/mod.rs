@@ -1,6 +1,5 @@
 //! Passwords and tokens of etcd's v3 authentication, which prove the user of a request.
 //!
-//! - `options`: `--auth-token`, `--auth-token-ttl` and `--bcrypt-cost`.
 //! - `passwords` compares passwords with their hashes, and remembers the result for a while.
 //! - `simple`: tokens that the log assigns.
 //! - `authenticator`: all of these for one shard.
@@ -11,7 +10,6 @@
 
 mod authenticator;
 mod jwt;
-mod options;
 mod passwords;
 mod secret;
 mod simple;
@@ -19,9 +17,10 @@ mod simple;
 use std::sync::Arc;
 use std::time::Duration;
 
+use urd_config::auth::TokenOptions;
+
 pub use self::authenticator::{Authenticator, Now, Proof};
 pub use self::jwt::{Jwt, KeyError};
-pub use self::options::{Algorithm, JwtOptions, Options, TokenOptions};
 pub use self::passwords::{Passwords, Permit};
 pub use self::secret::Secret;
 pub use self::simple::{SimpleToken, new_token};

@@ -8,7 +8,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
-use std::ops::RangeInclusive;
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
@@ -47,10 +46,6 @@ impl fmt::Debug for Passwords {
 }
 
 impl Passwords {
-    /// The costs that bcrypt accepts.
-    pub const COSTS: RangeInclusive<u32> = 4..=31;
-    /// Default of `--bcrypt-cost`: etcd's.
-    pub const COST_DEFAULT: u32 = 10;
     /// Longest password. bcrypt ignores further bytes, and etcd rejects longer passwords.
     pub const BYTES_MAX: usize = 72;
 

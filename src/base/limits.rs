@@ -1,6 +1,6 @@
 //! Bounds that users can meet, and those that several modules share. Relations between them are checked at compile time.
 //!
-//! A bound that users may need to change is a flag (see `config`), and its default is defined here.
+//! A bound that users may need to change is a flag (see `urd_config`), and its default is defined here.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! URLs in the form that etcd's flags and membership requests accept: `http://host:port`, without a path.
 //!
-//! A [`Url`] may have a host name. `config::ListenUrl` is a URL whose address this process can bind.
+//! A [`Url`] may have a host name. `urd_config::ListenUrl` is a URL whose address this process can bind.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -168,7 +168,7 @@ fn login(settings: &Settings) -> Result<Option<Login>, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, Loaded};
+    use crate::{Config, Loaded};
 
     fn read(flags: &str) -> Result<(Option<Discovery>, Vec<String>), String> {
         match Config::load(flags.split_whitespace().map(Into::into), []) {

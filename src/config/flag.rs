@@ -3,7 +3,7 @@
 use urd_base::values;
 
 use super::gates;
-use crate::logging::Level;
+use crate::log::Level;
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use super::parse::{self, Command, Environment};
 use super::settings::Settings;
-use super::{Config, Failure, build, file, help, names};
+use super::{Config, Failure, assemble, file, help, names};
 
 /// The action that the command line selects.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl Config {
     fn checked(settings: &mut Settings, warnings: &mut Vec<String>) -> Result<Config, Failure> {
         settings.apply_renames(warnings)?;
         settings.check_support(warnings)?;
-        let config = build::config(settings, warnings)?;
+        let config = assemble::config(settings, warnings)?;
         config.validate()?;
         config.warn_of_tls(warnings);
         Ok(config)
@@ -71,7 +71,7 @@ impl Config {
 impl Default for Config {
     /// The configuration without any flags.
     fn default() -> Config {
-        let config = build::config(&Settings::default(), &mut Vec::new());
+        let config = assemble::config(&Settings::default(), &mut Vec::new());
         config.expect("invariant: the defaults are valid")
     }
 }

@@ -7,7 +7,7 @@ use urd_base::values;
 
 use super::failure::Failure;
 use super::settings::Settings;
-use crate::logging::{Options, Output, Rotation};
+use crate::log::{Options, Output, Rotation};
 
 const ENABLE_ROTATION: &str = "enable-log-rotation";
 const ROTATION: &str = "log-rotation-config-json";

@@ -79,7 +79,7 @@ mod tests {
 
     use urd_base::source::{Password, Source};
 
-    use crate::config::{Config, Loaded};
+    use crate::{Config, Loaded};
 
     type Read = Result<(Option<Source>, Vec<String>), String>;
 

@@ -7,8 +7,7 @@ use urd_base::values;
 
 use super::failure::Failure;
 use super::settings::Settings;
-use super::tracing;
-use crate::traces;
+use super::traces;
 
 /// Settings of the web console, CPU profiles, warnings about slow requests, traces and the audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +37,6 @@ pub(super) fn build(
         slow_apply: settings.read("warning-apply-duration", values::duration_or_off)?,
         slow_request: settings.read_nonzero(REQUEST, values::duration_or_off)?,
         audit_log: settings.path("audit-log"),
-        traces: tracing::build(settings, warnings)?,
+        traces: traces::build(settings, warnings)?,
     })
 }

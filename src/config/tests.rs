@@ -18,7 +18,7 @@ use urd_base::limits;
 use urd_base::url::are_equivalent;
 
 use super::*;
-use crate::logging::{Format, Level, Output};
+use crate::log::{Format, Level, Output};
 
 /// Takes arguments separated by spaces, and variables as `NAME=value`.
 fn load(arguments: &str, variables: &[&str]) -> Result<Loaded, Failure> {

@@ -16,8 +16,7 @@ use std::time::{Duration, SystemTime};
 use chrono::{DateTime, Local, NaiveDateTime, Utc};
 use flate2::Compression;
 use flate2::write::GzEncoder;
-
-use super::options::Rotation;
+use urd_config::log::Rotation;
 
 /// Format of the time in the name of a rotated file.
 const TIME: &str = "%Y-%m-%dT%H-%M-%S%.3f";

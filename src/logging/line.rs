@@ -11,8 +11,8 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::layer::Context;
+use urd_config::log::Format;
 
-use super::options::Format;
 use super::writer::LogQueue;
 
 /// Formats the notice that `lost` log lines are missing. `error` is the write error, or `None` if the outputs were too slow.

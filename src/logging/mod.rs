@@ -12,7 +12,6 @@
 
 mod file;
 mod line;
-mod options;
 mod sink;
 #[cfg(test)]
 mod tests;
@@ -33,10 +32,10 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
+use urd_config::log::{Format, Level, Options, Output, Rotation};
 
 use self::file::LogFile;
 use self::line::Lines;
-pub use self::options::{Format, Level, Options, Output, Rotation};
 pub use self::sink::Sink;
 use self::writer::LogQueue;
 use urd_base::ownership;

@@ -3,8 +3,9 @@
 use std::io::{self, Write};
 use std::path::Path;
 
+use urd_config::log::Rotation;
+
 use super::file::{LogFile, PRIVATE};
-use super::options::Rotation;
 
 /// Formats the notice about lost log lines from their number and the write error, which is `None` if the outputs were too slow.
 pub type LostLine = dyn Fn(u64, Option<&io::Error>) -> String + Send;

@@ -13,9 +13,9 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use urd_base::command_line::{accept_go_flags, commands_first};
+use urd_config::Config;
 
 use self::options::{GatewayOptions, GrpcOptions};
-use crate::config::Config;
 use crate::logging;
 
 /// The command line of a proxy.
@@ -77,7 +77,7 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
     };
     let mut config = Config::default();
     if matches!(&command, Command::GrpcProxy(GrpcProxy::Start(options)) if options.debug) {
-        config.log.level = logging::Level::Debug;
+        config.log.level = urd_config::log::Level::Debug;
     }
     // Dropping this guard at the end writes the queued log lines.
     let _log = match logging::init(&config.log) {

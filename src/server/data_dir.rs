@@ -28,8 +28,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
-
-use crate::config::state_dir;
+use urd_config::state_dir;
 
 pub use self::error::DataDirError;
 pub(super) use self::error::{io_error, listed};

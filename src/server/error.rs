@@ -25,7 +25,7 @@ pub enum RunError {
     Tls(#[from] urd_client::tls::Error),
     /// The flags that only a first start uses are wrong.
     #[error(transparent)]
-    InitialCluster(Box<crate::config::Failure>),
+    InitialCluster(Box<urd_config::Failure>),
     #[error(transparent)]
     Dns(#[from] DnsError),
     #[error(transparent)]
@@ -119,8 +119,8 @@ impl From<SystemError> for RunError {
     }
 }
 
-impl From<crate::config::Failure> for RunError {
-    fn from(failure: crate::config::Failure) -> Self {
+impl From<urd_config::Failure> for RunError {
+    fn from(failure: urd_config::Failure) -> Self {
         Self::InitialCluster(Box::new(failure))
     }
 }

@@ -5,10 +5,10 @@ use std::num::NonZeroUsize;
 
 use rustix::thread::{CpuSet, sched_getaffinity};
 use thiserror::Error;
+use urd_config::{Config, ListenUrl};
 
 use super::memory_limit;
 use super::resources::BYTES_PER_SHARD;
-use crate::config::{Config, ListenUrl};
 
 #[derive(Debug, Error)]
 #[error("{0}")]

@@ -16,6 +16,7 @@ use tonic::Status as Failure;
 use urd_base::queue::Queue;
 use urd_client::call::Link;
 use urd_client::connect::{Connector, ServerAddress};
+use urd_config::traces::Options;
 
 use super::otlp::{
     Attribute, EXPORT, ExportRequest, ExportResponse, Resource, ResourceSpans, Scope, ScopeSpans,
@@ -174,19 +175,6 @@ async fn export(link: &Link<()>, request: ExportRequest) -> Result<ExportRespons
     let call = link.unary(EXPORT, &link.metadata, request);
     let late = |_| Failure::deadline_exceeded("it does not respond in time");
     timeout(EXPORT_TIMEOUT, call).await.map_err(late)?
-}
-
-/// Settings for sampling traces and sending them to an OpenTelemetry collector.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Options {
-    /// `host:port` of the collector.
-    pub collector: String,
-    /// `service.name` of the spans.
-    pub service: String,
-    /// The attribute `service.instance.id` of the spans.
-    pub instance: Option<String>,
-    /// How many of a million calls without a parent span are traced. A call with a parent is traced if the parent is sampled.
-    pub rate: u32,
 }
 
 /// Counters of exported and lost spans, for `/metrics`.

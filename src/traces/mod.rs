@@ -22,15 +22,14 @@ mod tests;
 use std::io;
 use std::sync::Arc;
 
+use urd_config::traces::{MILLION, Options};
+
 use self::export::Exporter;
 use self::span::{Span, SpanContext};
 use crate::rpc::Call;
 use crate::rpc::observed::Observer;
 
-pub use self::export::{Options, Status};
-
-/// The denominator of sampling rates.
-pub const MILLION: u32 = 1_000_000;
+pub use self::export::Status;
 
 /// Decides which calls are traced. All shards share it.
 #[derive(Debug)]

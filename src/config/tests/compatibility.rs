@@ -5,9 +5,9 @@ use std::fs;
 use std::path::Path;
 
 use super::table::etcds_flags;
-use crate::config::flag::{Flag, Support};
-use crate::config::gates::{Effect, GATES};
-use crate::config::table::FLAGS;
+use crate::flag::{Flag, Support};
+use crate::gates::{Effect, GATES};
+use crate::table::FLAGS;
 
 const COMMAND: &str = "URD_WRITE_DOCS=1 cargo test --workspace --lib config::tests::compatibility";
 
@@ -73,7 +73,7 @@ fn updated(page: &str) -> String {
 
 #[test]
 fn the_tables_are_up_to_date() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/compatibility.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/compatibility.md");
     let page = fs::read_to_string(&path).unwrap();
     let updated = updated(&page);
     if env::var_os("URD_WRITE_DOCS").is_some() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{file, run};
-use crate::config::{Config, Failure};
+use crate::{Config, Failure};
 
 /// Loads a configuration file.
 #[track_caller]

@@ -1,7 +1,7 @@
 //! Settings that are left over or odd, and with which etcd starts.
 
 use super::{failure, first_start, run};
-use crate::config::{AutoCompaction, Config};
+use crate::{AutoCompaction, Config};
 
 #[test]
 fn harmless_settings_only_give_a_warning() {

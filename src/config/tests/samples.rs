@@ -6,8 +6,8 @@ use std::time::Duration;
 use urd_base::tls::CipherSuite;
 
 use super::{file, run};
-use crate::config::{AutoCompaction, Config};
-use crate::logging::Level;
+use crate::log::Level;
+use crate::{AutoCompaction, Config};
 
 /// The lines of the sample files, each with the first and the last minor version of etcd 3 that has it.
 const LINES: &[(u32, u32, &str)] = &[

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::{Loaded, failure, load, run};
-use crate::config::flag::{Flag, Kind, Support};
-use crate::config::names::find;
-use crate::config::table::FLAGS;
+use crate::flag::{Flag, Kind, Support};
+use crate::names::find;
+use crate::table::FLAGS;
 
 /// The flags in the help of etcd 3.7.1, except `version` and `help`.
 const ETCD_3_7: &str = "

@@ -5,7 +5,7 @@ use std::path::Path;
 use urd_base::tls::{self, Version};
 
 use super::{check_refusals, failure, run};
-use crate::config::tests::file;
+use crate::tests::file;
 
 const CLIENT: &str =
     "--listen-client-urls https://127.0.0.1:2379 --advertise-client-urls https://a:2379";

@@ -8,7 +8,7 @@ use urd_base::values::{
     unsigned, urls,
 };
 
-use crate::config::{Config, ListenAddress, ListenUrl};
+use crate::{Config, ListenAddress, ListenUrl};
 
 #[test]
 fn booleans_have_gos_syntax() {

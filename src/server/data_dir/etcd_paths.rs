@@ -11,10 +11,10 @@ use std::io::{self, Read};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use urd_config::{MEMBER, log_dir, state_dir, tree_dir};
 use urd_store::storage::CHECKPOINT_FILE;
 
 use super::files::names;
-use crate::config::{MEMBER, log_dir, state_dir, tree_dir};
 
 /// Leading bytes of `snap/db` that are compared with Urd's checkpoint to recognize a copy. They include the checkpoint's number.
 const HEAD_BYTES: u64 = 8192;

@@ -13,13 +13,13 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use urd_config::{MEMBER, log_dir, state_dir, tree_dir};
 use urd_store::storage::CHECKPOINT_FILE;
 
 use super::error::{DataDirError, io_error};
 use super::files::{MIGRATED, has_log, make_private, replace, sync};
 use super::identity::{self, IDENTITY, IDENTITY_NEW};
 use super::log_end::LOG_END;
-use crate::config::{MEMBER, log_dir, state_dir, tree_dir};
 
 const STAGING: &str = "member.moving";
 /// The content of `identity.json` while the files move to `member/urd`. Earlier releases take it for a newer format, and refuse

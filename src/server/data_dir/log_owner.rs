@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use urd_base::random;
+use urd_config::log_dir;
 
 use super::error::{DataDirError, io_error};
 use super::files::{has_log, is_of_log, make_private, names, replace, sync};
-use crate::config::log_dir;
 
 const TOKEN: &str = "log-token";
 /// The file in a WAL directory that records which member owns it. A dot file, so that no release warns of it as an unknown file.

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 use urd_base::ids::MemberId;
+use urd_config::Config;
 use urd_member::peer_request;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{AlarmRequest, AlarmType};
@@ -20,7 +21,6 @@ use urd_store::View;
 use urd_store::command::Kind;
 
 use crate::api::node::{Log, State, linearizable};
-use crate::config::Config;
 use crate::server::repair::divergence::{self, Comparer};
 use crate::server::shard::Shard;
 use crate::server::tasks::response_log::log_response;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use urd_client::tls::{self, Identity, ServerDomain};
+use urd_config::{Config, Discovery, ListenAddress, ListenUrl};
 
-use crate::config::{Config, Discovery, ListenAddress, ListenUrl};
 use crate::server::error::RunError;
 use crate::system::certificate::own_certificate;
 

@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use urd_config::{Config, ListenAddress, ListenUrl};
 use urd_runtime::tcp::Sharing;
 
 use super::certificates::Certificates;
-use crate::config::{Config, ListenAddress, ListenUrl};
 use crate::net::{BindError, Bound, ListenerOptions};
 use crate::rpc::Scope;
 use crate::server::error::RunError;

@@ -17,13 +17,13 @@ use urd_base::ids::MemberId;
 use urd_base::url::{self, Url};
 use urd_base::version::Feature;
 use urd_client::tls::Identity;
+use urd_config::Config;
 use urd_member::peer_request::Kind;
 use urd_proto::etcdserverpb::{Member, MemberRemoveRequest};
 use urd_store::command::{BatchBuilder, Command, MemberAdd};
 use urd_store::members::is_started;
 
 use crate::api::node::{Log, State, Tasks};
-use crate::config::Config;
 use crate::peer::Transport;
 use crate::rpc::reply::callback;
 use crate::server::error::RunError;

@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_lite::future::zip;
 use urd_base::ids::MemberId;
+use urd_config::Config;
 use urd_engine::{CHECKPOINT_FILE, StoredFile};
 use urd_runtime::{self as runtime, Pool};
 use urd_wal::salvage;
@@ -23,7 +24,6 @@ use super::restart::{self, Cause, HAS_PEERS};
 use super::session::REPAIRED;
 use super::slow_reader::SlowReader;
 use crate::api::node::State;
-use crate::config::Config;
 use crate::server::data_dir::StoredIdentity;
 use crate::server::log_shard::inbox::Inbox;
 use crate::server::shard::Shard;

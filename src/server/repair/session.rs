@@ -13,6 +13,7 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use urd_base::ids::{ClusterId, Index, MemberId};
 use urd_base::limits;
+use urd_config::Config;
 use urd_formats::archive;
 use urd_member::End;
 use urd_member::peer_request::{Kind, PeerRequest};
@@ -24,7 +25,6 @@ use urd_runtime as runtime;
 
 use super::known::Known;
 use super::restart::{DIFFERS, HAS_PEERS};
-use crate::config::{self, Config};
 use crate::peer::{
     self, Handler, Refusal, RefusalReason, ResponseFuture, SnapshotReader, Transport,
 };
@@ -126,7 +126,7 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
     if !marker.exists() {
         return Ok(());
     }
-    let kept = config::state_dir(&state.join(KEPT));
+    let kept = urd_config::state_dir(&state.join(KEPT));
     let link = |from: &Path, to: PathBuf| -> io::Result<()> {
         fs::create_dir_all(&to)?;
         for name in
@@ -139,8 +139,8 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
         Ok(())
     };
     fs::remove_dir_all(state.join(KEPT)).ok();
-    let linked = link(&config.tree_dir(), config::tree_dir(&kept))
-        .and_then(|()| link(&config.log_dir(), config::log_dir(&kept, None)))
+    let linked = link(&config.tree_dir(), urd_config::tree_dir(&kept))
+        .and_then(|()| link(&config.log_dir(), urd_config::log_dir(&kept, None)))
         .and_then(|()| fs::copy(state.join(IDENTITY), kept.join(IDENTITY)));
     let path = state.join(KEPT);
     match linked {

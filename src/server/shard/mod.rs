@@ -46,7 +46,7 @@ use crate::api::state::ShardState;
 use crate::api::v3::watch::hub::Hub;
 use crate::api::{http, v2, v3};
 use crate::audit;
-use crate::auth::{Authenticator, Passwords};
+use crate::auth::Authenticator;
 use crate::fair::Turns;
 use crate::rpc::body::Body;
 use crate::rpc::call::Call;
@@ -312,7 +312,7 @@ fn state(shard: usize, shared: &Shared) -> ShardState {
         large_responses: Cell::new(0),
         watchers: RefCell::new(hub),
         v2_watchers: RefCell::default(),
-        v2_logins: v2::logins::Logins::with_cost(Passwords::COST_DEFAULT),
+        v2_logins: v2::logins::Logins::with_cost(urd_config::auth::BCRYPT_COST_DEFAULT),
         v2_tally: Arc::clone(&shared.v2_tally),
         turns: Turns::new(Arc::clone(&shared.memory)),
     }

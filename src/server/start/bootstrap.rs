@@ -9,6 +9,7 @@
 use urd_base::identity::InitialMember;
 use urd_base::ids::Index;
 use urd_base::url;
+use urd_config::Config;
 use urd_proto::etcdserverpb::Member;
 use urd_store::Store;
 use urd_wal::Entries;
@@ -16,7 +17,6 @@ use urd_wal::disk::ReadDisk;
 
 use super::member_list::{MemberList, peer_urls};
 use super::resolver::Resolver;
-use crate::config::Config;
 use crate::server::data_dir::StoredIdentity;
 use crate::server::error::RunError;
 

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use urd_base::ids::MemberId;
 use urd_base::url;
 use urd_client::tls::Identity;
+use urd_config::{ClusterState, Config, Discovery};
 
 use super::bootstrap;
 use super::discovery;
 use super::first_flags::FirstFlags;
 use super::member_list::MemberList;
 use super::resolver::Resolver;
-use crate::config::{ClusterState, Config, Discovery};
 use crate::server::data_dir::{CHECKPOINT_FILE, DataDir, StoredIdentity};
 use crate::server::error::RunError;
 use crate::server::repair::{rejoin, restart};

@@ -14,9 +14,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use urd_base::command_line;
+use urd_config::{Config, MEMBER};
 use urd_member::repair::marker::Marker;
 
-use crate::config::{self, Config, MEMBER};
 use crate::server::data_dir::{
     CHECKPOINT_FILE, DataDir, DataDirError, IDENTITY, LOCK, Layout, StoredIdentity, etcd_paths,
     flat, has_log, io_error, is_of_log, log_owner, make_private, names,
@@ -126,7 +126,7 @@ fn create_directories(
 
 /// The directory of `--wal-dir`. `None` without the flag, or if it names the log's default directory.
 fn outside_log(config: &Config) -> Option<&Path> {
-    let default = config::log_dir(&config.state_dir(), None);
+    let default = urd_config::log_dir(&config.state_dir(), None);
     // Compare `--wal-dir` with the log's default path. A symlink there is not followed, since it leads out of `DATA/member`.
     let is_default = |log: &Path| match (fs::metadata(log), fs::symlink_metadata(&default)) {
         (Ok(log), Ok(default)) => (log.dev(), log.ino()) == (default.dev(), default.ino()),
@@ -164,7 +164,7 @@ fn unknown_in_member(config: &Config) -> Result<Vec<String>, DataDirError> {
 
 fn check_first_start(config: &Config) -> Result<(), DataDirError> {
     let (data_dir, state) = (&config.data_dir, config.state_dir());
-    let (log, tree) = (config::log_dir(&state, None), config.tree_dir());
+    let (log, tree) = (urd_config::log_dir(&state, None), config.tree_dir());
     let own = Some(tree).filter(|tree| tree.join(CHECKPOINT_FILE).exists());
     let own = own.or(Some(log).filter(|log| has_log(log)));
     // Earlier releases kept their files directly in the data directory. Such files prevent a first start, unless they are
@@ -201,20 +201,20 @@ fn check_later_start(config: &Config) -> Result<(), DataDirError> {
 
 /// Checks that the member whose files are in `state` has a log.
 fn find_log(config: &Config, state: &Path) -> Result<(), DataDirError> {
-    let directory = config::log_dir(state, config.wal_dir.as_deref());
+    let directory = urd_config::log_dir(state, config.wal_dir.as_deref());
     // Accept a directory that cannot be read: opening the log reports that error later.
     let is_readable = match fs::read_dir(&directory) {
         Ok(_) => true,
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     };
     let has_served =
-        config::tree_dir(state).join(CHECKPOINT_FILE).exists() || state.join(MEMBERS).exists();
+        urd_config::tree_dir(state).join(CHECKPOINT_FILE).exists() || state.join(MEMBERS).exists();
     // A missing log is no error if a repair was interrupted while it replaced all of this member's files.
-    let is_replaced = config::tree_dir(state).join(Marker::Replace.file_name()).exists();
+    let is_replaced = urd_config::tree_dir(state).join(Marker::Replace.file_name()).exists();
     if !is_readable || !has_served || is_replaced || has_log(&directory) {
         return Ok(());
     }
-    let other = Some(config::log_dir(state, None)).filter(|default| has_log(default));
+    let other = Some(urd_config::log_dir(state, None)).filter(|default| has_log(default));
     Err(DataDirError::NoLog { directory, other })
 }
 

@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use urd_base::url::Url;
 use urd_client::tls::Identity;
+use urd_config::{Config, Discovery};
 use urd_member::peer_request::Kind;
 use urd_runtime as runtime;
 
 use super::member_list::{self, MemberList, address};
 use super::resolver::Resolver;
-use crate::config::{Config, Discovery};
 use crate::peer::{Address, request_once};
 use crate::server::error::RunError;
 use crate::system::stop::Stop;

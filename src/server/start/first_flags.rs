@@ -6,10 +6,10 @@ use std::fmt;
 use urd_base::identity::InitialMember;
 use urd_base::ids::MemberId;
 use urd_base::url::{Url, are_equivalent, texts};
+use urd_config::Config;
 use urd_proto::etcdserverpb::Member;
 
 use super::member_list::peer_urls;
-use crate::config::Config;
 use crate::server::data_dir::StoredIdentity;
 
 /// `--name` and the `--initial-...` flags of a restart, kept to warn if they differ from the member's data.
@@ -123,8 +123,8 @@ fn as_flag(members: &[InitialMember]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Loaded;
     use crate::server::start::bootstrap;
+    use urd_config::Loaded;
 
     const URLS: &str = "--initial-advertise-peer-urls http://a:1 --initial-cluster";
 

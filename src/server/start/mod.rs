@@ -20,6 +20,7 @@ use std::time::Instant;
 
 use futures_lite::future::zip;
 use urd_base::limits;
+use urd_config::{Config, Discovery};
 use urd_member::End;
 use urd_runtime as runtime;
 
@@ -39,7 +40,6 @@ use super::shard::{Shard, Shared};
 use super::takeover::{self, TakeOver};
 use super::tasks::{archiving, migration};
 use crate::api::http::health::STARTING;
-use crate::config::{Config, Discovery};
 use crate::net;
 use crate::rpc::Scope;
 use crate::system::executor::{join, spawn};

@@ -16,6 +16,7 @@ use raft::eraftpb::{Entry, HardState};
 use thiserror::Error;
 use urd_base::limits;
 use urd_base::random;
+use urd_config::{MEMBER, log_dir, state_dir, tree_dir};
 use urd_engine::Engine;
 use urd_member::raft::entry;
 use urd_store::storage;
@@ -24,7 +25,6 @@ use urd_store::{Fault, Store};
 use urd_wal::disk::plain::PlainDisk;
 
 use super::{bootstrap, contents};
-use crate::config::{MEMBER, log_dir, state_dir, tree_dir};
 use crate::server::data_dir::{
     self, CHECKPOINT_FILE, DataDir, DataDirError, StoredIdentity, etcd_paths, io_error, listed,
     log_owner, sync,

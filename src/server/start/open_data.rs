@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use urd_base::limits;
 use urd_base::random;
+use urd_config::Config;
 use urd_formats::archive::Queue;
 use urd_member::raft::replay::ApplyObserver;
 use urd_member::raft::{self, Driver};
@@ -16,7 +17,6 @@ use urd_store::storage;
 use urd_wal::{Log, OpenError, Recovered};
 
 use super::bootstrap;
-use crate::config::Config;
 use crate::server::data_dir::{StoredIdentity, free_bytes, log_end};
 use crate::server::error::RunError;
 use crate::server::tasks::archiving::Feed;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_lite::future::block_on;
 use urd_client::tls::Identity;
+use urd_config::{ClusterState, Config};
 use urd_formats::archive::catalogue::NotArchived;
 use urd_formats::archive::{Source, catalogue, restore};
 use urd_wal::disk::plain::PlainDisk;
@@ -14,7 +15,6 @@ use super::member_list::has_run;
 use super::new_member::{NewMember, Target};
 use super::resolver::Resolver;
 use super::{bootstrap, discovery};
-use crate::config::{ClusterState, Config};
 use crate::server::data_dir::io_error;
 use crate::server::error::RunError;
 use crate::system::stop::Stop;

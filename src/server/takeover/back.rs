@@ -79,7 +79,7 @@ impl Revert {
     /// A file cannot be moved.
     pub fn is_done(&self) -> Result<bool, Error> {
         self.files.finish_interrupted()?;
-        let has_member = crate::config::state_dir(&self.files.data_dir).exists();
+        let has_member = urd_config::state_dir(&self.files.data_dir).exists();
         Ok(!has_member && etcd_paths::data(&self.files.data_dir).is_some())
     }
 
@@ -89,7 +89,7 @@ impl Revert {
     /// Fails with an [`enum@Error`] if the member's files cannot be replaced.
     pub fn run(&self, member: Member, options: Options) -> Result<PathBuf, Error> {
         if let Some(other) = etcd_paths::data(&self.files.data_dir) {
-            let state = crate::config::state_dir(&self.files.data_dir);
+            let state = urd_config::state_dir(&self.files.data_dir);
             return Err(DataDirError::BesideMember { state, other }.into());
         }
         self.files.remove_exported()?;

@@ -17,7 +17,8 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-use crate::config::{MEMBER, state_dir};
+use urd_config::{MEMBER, state_dir};
+
 use crate::server::data_dir::{
     DataDirError, etcd_paths, flat, io_error, log_owner, make_private, names, sync,
 };

@@ -47,6 +47,7 @@ use std::sync::Once;
 use std::time::Instant;
 
 use raft::eraftpb::HardState;
+use urd_config::Config;
 
 pub use self::error::Error;
 use urd_base::ids::MemberId;
@@ -62,7 +63,6 @@ use super::data_dir::{DataDirError, StoredIdentity, free_bytes, log_owner, names
 use super::error::RunError;
 use super::shard::shared::unix_nanoseconds;
 use super::start::new_member::{NewMember, Target};
-use crate::config::Config;
 use crate::system::stop::Stop;
 
 /// The text that the log and failed health probes show while etcd's data are converted.

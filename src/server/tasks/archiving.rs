@@ -8,12 +8,12 @@ use bytes::Bytes;
 use urd_base::identity::Identity;
 use urd_base::ids::{Index, Revision, Term};
 use urd_base::limits::LOCK_TIMEOUT;
+use urd_config::Config;
+use urd_config::archive::{Archive, Destination};
 use urd_formats::archive::{Archiver, Directory, OpenError, Options, Owner, Queue, bucket};
 use urd_member::raft::replay::ApplyObserver;
 use urd_runtime as runtime;
 
-use crate::config::Config;
-use crate::config::archive::{Archive, Destination};
 use crate::server::error::RunError;
 use crate::server::shard::Shared;
 use crate::system::SystemError;

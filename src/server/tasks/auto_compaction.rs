@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use prost::Message;
 use urd_base::ids::Revision;
+use urd_config::AutoCompaction;
 use urd_proto::etcdserverpb::CompactionRequest;
 use urd_runtime as runtime;
 use urd_store::command::Kind;
 
 use super::response_log::log_response;
 use crate::api::node::{Log, State};
-use crate::config::AutoCompaction;
 use crate::server::shard::Shard;
 
 /// Periodic compaction samples the store's revision this many times per retention period, or per hour if the period is longer.

@@ -9,13 +9,13 @@ use std::path::Path;
 use std::rc::Rc;
 
 use urd_client::Client;
+use urd_config::Config;
 use urd_runtime as runtime;
 use urd_store::View;
 use urd_store::mirror::Phase;
 
 use super::follower;
 use crate::api::v3;
-use crate::config::Config;
 use crate::migrate::{Migration, is_empty};
 use crate::server::data_dir::MIGRATED;
 use crate::server::error::RunError;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use urd_config::Config;
 use urd_runtime as runtime;
 
 use crate::audit::{self, AuditLog};
-use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::rpc::Call;
 use crate::server::error::RunError;

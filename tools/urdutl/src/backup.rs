@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use futures_lite::future::block_on;
-use urd::config::state_dir;
+use urd_config::state_dir;
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::{self, export};
 use urd_store::Store;

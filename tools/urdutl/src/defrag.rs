@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use urd::config::MEMBER;
 use urd::server::data_dir::DataDir;
+use urd_config::MEMBER;
 use urd_formats::etcd::bolt::read::Database;
 use urd_store::Store;
 use urd_store::storage;

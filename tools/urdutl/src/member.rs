@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use futures_lite::future::block_on;
-use urd::config;
 use urd::server::data_dir::{DataDir, StoredIdentity, log_end, log_owner};
 use urd::server::start::bootstrap;
 use urd_base::ids::MemberId;
@@ -55,7 +54,8 @@ impl Member {
 
     pub(crate) fn of(data_dir: DataDir, wal_dir: Option<&Path>) -> Member {
         let path = data_dir.state_dir();
-        let (log_dir, tree_dir) = (config::log_dir(&path, wal_dir), config::tree_dir(&path));
+        let (log_dir, tree_dir) =
+            (urd_config::log_dir(&path, wal_dir), urd_config::tree_dir(&path));
         Member { data_dir, path, log_dir, tree_dir }
     }
 

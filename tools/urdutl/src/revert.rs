@@ -2,7 +2,6 @@
 
 use std::io::Write;
 
-use urd::config;
 use urd::server::data_dir::DataDir;
 use urd::server::takeover::back::{self, Error, Options, Revert};
 use urd_member::raft::{Fatal, replay};
@@ -32,7 +31,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let (path, wal_dir) = (&args.directories.data_dir, args.directories.wal_dir.as_deref());
     let (data_dir, place) = (DataDir::open_existing(path)?, path.display());
-    if data_dir.state_dir() != config::state_dir(path) {
+    if data_dir.state_dir() != urd_config::state_dir(path) {
         let text = format!("{place} is from an earlier release: start this release on it once");
         return Err(Failure::Unusable(text));
     }

@@ -25,16 +25,15 @@ use std::path::{Path, PathBuf};
 
 /// What each module of the root crate may name: its other modules, and the [`UPPER_CRATES`]. Cargo keeps the other crates apart.
 const DIRECTIONS: &[(&str, &str)] = &[
-    ("proxy", "api config logging metrics net rpc system urd_client urd_runtime"),
+    ("proxy", "api logging metrics net rpc system urd_client urd_runtime"),
     (
         "server",
-        "api audit auth config fair logging metrics migrate net peer rpc system traces urd_client urd_member urd_runtime urd_wal",
+        "api audit auth fair logging metrics migrate net peer rpc system traces urd_client urd_member urd_runtime urd_wal",
     ),
     ("metrics", "api audit fair rpc traces urd_client urd_member urd_runtime"),
     ("api", "auth fair migrate profile rpc urd_client urd_member"),
     ("net", "fair rpc urd_client urd_runtime"),
-    ("system", "config urd_client urd_runtime urd_wal"),
-    ("config", "auth logging traces urd_runtime"),
+    ("system", "urd_client urd_runtime urd_wal"),
     ("audit", "api logging rpc"),
     ("traces", "rpc urd_client"),
     ("rpc", "auth fair"),
@@ -103,7 +102,7 @@ const FIELDS_MAX: usize = 15;
 
 /// Structs that may have more fields, and why. Those with the flags of a program may, too.
 const WIDE_STRUCTS: &[(&str, &str)] = &[
-    ("src/config/mod.rs: Config", "a field for each flag"),
+    ("src/config/lib.rs: Config", "a field for each flag"),
     ("src/formats/etcd/import/request.rs: Internal", "a message of etcd"),
     ("src/api/member_report.rs: MemberReport", "a message between members"),
     ("src/server/shard/shared.rs: Shared", "everything that the shards of a member share"),

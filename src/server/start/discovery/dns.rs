@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use urd_base::url::{Url, texts};
 use urd_client::dns::{self, Server};
+use urd_config::discovery::Domain;
+use urd_config::{Config, InitialCluster};
 
 use super::error::DnsError;
-use crate::config::discovery::Domain;
-use crate::config::{Config, InitialCluster};
 use crate::server::error::RunError;
 use crate::server::start::resolver::Resolver;
 use crate::system::stop::Stop;

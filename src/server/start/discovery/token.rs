@@ -19,12 +19,12 @@ use tonic::{Code, Status};
 use urd_base::identity;
 use urd_base::url;
 use urd_client::Client;
+use urd_config::discovery::Registry;
+use urd_config::{ClusterState, Config, InitialCluster};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::mvccpb::KeyValue;
 
 use super::error::TokenError;
-use crate::config::discovery::Registry;
-use crate::config::{ClusterState, Config, InitialCluster};
 use crate::server::error::RunError;
 use crate::system::stop::Stop;
 

@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::sync::OnceLock;
 
 use fastrand::Rng;
-use urd::config::{Config, Failure, Loaded};
+use urd_config::{Config, Failure, Loaded};
 
 use super::target::Target;
 use super::{Outcome, mutate};

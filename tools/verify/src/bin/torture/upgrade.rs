@@ -91,7 +91,7 @@ async fn replace(
 
 /// Runs `urdutl downgrade` from the directory of `program`, if the data are Urd's.
 fn downgrade(program: &Path, data: &Path) -> Result<(), String> {
-    if !urd::config::state_dir(data).exists() {
+    if !urd_config::state_dir(data).exists() {
         return Ok(());
     }
     let mut command = Command::new(program.with_file_name("urdutl"));

@@ -2,18 +2,24 @@
 //!
 //! 1. `parse` (command line, environment) or `file` (YAML) finds the flag of each value in `table`.
 //! 2. `settings` stores the value with its origin. `values` checks its syntax, and `hints` suggests a correction.
-//! 3. `build` makes a [`Config`] of the settings and the defaults.
+//! 3. `assemble` makes a [`Config`] of the settings and the defaults.
 //! 4. [`Config::validate`] checks combinations of values.
 //!
-//! A flag without effect gives a warning. It is an error if ignoring the flag would cost security or data. An unknown flag
-//! is an error that suggests a similar one.
+//! # What it may know
 //!
-//! Except for reading the configuration file, this module has no side effects.
+//! `urd_base`, and the settings of `urd_formats` and `urd_runtime`. It knows nothing of the server that it configures.
+//!
+//! # What always holds
+//!
+//! - A flag without effect gives a warning. It is an error if ignoring the flag would cost security or data.
+//! - An unknown flag is an error that suggests a similar one.
+//! - Except for reading the configuration file, this crate has no side effects.
 
 pub mod archive;
-mod build;
+mod assemble;
+pub mod auth;
 mod command;
-pub(crate) mod discovery;
+pub mod discovery;
 mod encoding;
 mod failure;
 mod features;
@@ -23,11 +29,12 @@ mod gates;
 mod help;
 mod listen_url;
 mod load;
+pub mod log;
 mod logging;
 mod migration;
 mod monitoring;
 mod names;
-pub(crate) mod network;
+pub mod network;
 mod origin;
 mod parse;
 mod settings;
@@ -35,7 +42,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod tls;
-mod tracing;
+pub mod traces;
 mod validate;
 mod yaml;
 
@@ -49,9 +56,6 @@ use urd_base::identity::{self, Identity, InitialMember};
 use urd_base::ids::MemberId;
 use urd_base::source::Source;
 use urd_base::url::{Url, texts};
-
-use crate::auth;
-use crate::logging::Options as LogOptions;
 
 pub use self::command::command;
 pub use self::discovery::Discovery;
@@ -180,7 +184,7 @@ pub struct Config {
     pub memory_limit: Option<u64>,
 
     /// Settings of logging (not of the write-ahead log).
-    pub log: LogOptions,
+    pub log: log::Options,
 
     pub network: network::Network,
 

@@ -17,7 +17,7 @@ use super::{
     AutoCompaction, ClusterState, Config, InitialCluster, Keepalive, ListenUrl, archive, discovery,
     features, gates, logging, migration, monitoring, network, tls,
 };
-use crate::auth::{self, Passwords, TokenOptions};
+use crate::auth::{self, TokenOptions};
 
 pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<Config, Failure> {
     let name = settings.text("name").to_owned();
@@ -162,9 +162,8 @@ fn watch_progress_notify_interval(
 /// Reads the flags for authentication. As in etcd, a token TTL of zero and a bcrypt cost out of range mean the default.
 fn auth(settings: &Settings, warnings: &mut Vec<String>) -> Result<auth::Options, Failure> {
     let ttl = settings.read_nonzero("auth-token-ttl", values::unsigned)?;
-    let tokens = settings.read("auth-token", |text| {
-        TokenOptions::parse(text, Duration::from_secs(ttl), values::duration)
-    })?;
+    let tokens =
+        settings.read("auth-token", |text| TokenOptions::parse(text, Duration::from_secs(ttl)))?;
     if let TokenOptions::Jwt(jwt) = &tokens {
         let from = settings.origin("auth-token").suffix();
         for name in &jwt.unknown {
@@ -174,14 +173,14 @@ fn auth(settings: &Settings, warnings: &mut Vec<String>) -> Result<auth::Options
         }
     }
     let cost = settings.read("bcrypt-cost", values::unsigned)?;
-    let bcrypt_cost = u32::try_from(cost).ok().filter(|cost| Passwords::COSTS.contains(cost));
+    let bcrypt_cost = u32::try_from(cost).ok().filter(|cost| auth::BCRYPT_COSTS.contains(cost));
     if bcrypt_cost.is_none() {
-        let (from, default) = (settings.origin("bcrypt-cost").suffix(), Passwords::COST_DEFAULT);
+        let (from, default) = (settings.origin("bcrypt-cost").suffix(), auth::BCRYPT_COST_DEFAULT);
         warnings.push(format!(
             "--bcrypt-cost={cost}{from} is not between 4 and 31, so {default} is used instead"
         ));
     }
-    let bcrypt_cost = bcrypt_cost.unwrap_or(Passwords::COST_DEFAULT);
+    let bcrypt_cost = bcrypt_cost.unwrap_or(auth::BCRYPT_COST_DEFAULT);
     Ok(auth::Options { tokens, bcrypt_cost })
 }
 

@@ -1,8 +1,15 @@
 //! `--auth-token` with etcd's forms: `simple`, and `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`.
 
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use urd_base::values;
+
+/// The costs that bcrypt accepts.
+pub(crate) const BCRYPT_COSTS: RangeInclusive<u32> = 4..=31;
+/// Default of `--bcrypt-cost`: etcd's.
+pub const BCRYPT_COST_DEFAULT: u32 = 10;
 /// Lifetime of a JWT if `--auth-token` has no `ttl`, as in etcd.
 const JWT_TTL_DEFAULT: Duration = Duration::from_secs(300);
 
@@ -82,12 +89,8 @@ algorithms! {
 }
 
 impl TokenOptions {
-    /// Reads the value of `--auth-token`. `simple_ttl` is `--auth-token-ttl`, and `duration` reads durations in Go's form.
-    pub fn parse(
-        text: &str,
-        simple_ttl: Duration,
-        duration: impl Fn(&str) -> Result<Duration, String>,
-    ) -> Result<Self, String> {
+    /// Reads the value of `--auth-token`. `simple_ttl` is `--auth-token-ttl`.
+    pub(crate) fn parse(text: &str, simple_ttl: Duration) -> Result<Self, String> {
         let mut parts = text.split(',');
         let kind = parts.next().unwrap_or_default();
         let mut settings: Vec<(&str, &str)> = Vec::new();
@@ -103,17 +106,14 @@ impl TokenOptions {
         match kind {
             "" => Ok(Self::None),
             "simple" => Ok(Self::Simple { ttl: simple_ttl }),
-            "jwt" => JwtOptions::parse(&settings, duration).map(Self::Jwt),
+            "jwt" => JwtOptions::parse(&settings).map(Self::Jwt),
             other => Err(format!("unknown kind of token {other:?}; there are simple and jwt")),
         }
     }
 }
 
 impl JwtOptions {
-    fn parse(
-        settings: &[(&str, &str)],
-        duration: impl Fn(&str) -> Result<Duration, String>,
-    ) -> Result<Self, String> {
+    fn parse(settings: &[(&str, &str)]) -> Result<Self, String> {
         // As in etcd, a setting of `--auth-token` with an empty value, such as `ttl=`, counts as missing.
         let value = |name: &str| {
             let found = settings.iter().find(|(known, _)| *known == name);
@@ -130,7 +130,9 @@ impl JwtOptions {
             ));
         };
         let ttl = match value("ttl") {
-            Some(text) => duration(text).map_err(|reason| format!("ttl={text}: {reason}"))?,
+            Some(text) => {
+                values::duration(text).map_err(|reason| format!("ttl={text}: {reason}"))?
+            }
             None => JWT_TTL_DEFAULT,
         };
         let known = ["sign-method", "pub-key", "priv-key", "ttl"];
@@ -150,11 +152,7 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> Result<TokenOptions, String> {
-        let minutes = |text: &str| match text.strip_suffix('m').map(str::parse::<u64>) {
-            Some(Ok(minutes)) => Ok(Duration::from_secs(60 * minutes)),
-            _ => Err("not a duration".to_owned()),
-        };
-        TokenOptions::parse(text, Duration::from_secs(7), minutes)
+        TokenOptions::parse(text, Duration::from_secs(7))
     }
 
     #[test]
@@ -182,7 +180,7 @@ mod tests {
             ("Simple", "unknown kind of token"),
             ("jwt", "sign-method="),
             ("jwt,sign-method=none", "there are HS256"),
-            ("jwt,sign-method=RS256,ttl=x", "ttl=x: not a duration"),
+            ("jwt,sign-method=RS256,ttl=x", "ttl=x: "),
             ("jwt,sign-method", "must have the form name=value"),
             ("jwt,a=b=c", "must have the form name=value"),
             ("simple,a=b,a=c", "a is given twice"),

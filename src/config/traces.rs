@@ -4,13 +4,28 @@ use urd_base::values;
 
 use super::failure::Failure;
 use super::settings::Settings;
-use crate::traces::{MILLION, Options};
 
 const ENABLE: &str = "enable-distributed-tracing";
 const ADDRESS: &str = "distributed-tracing-address";
 const SERVICE: &str = "distributed-tracing-service-name";
 const INSTANCE: &str = "distributed-tracing-instance-id";
 const RATE: &str = "distributed-tracing-sampling-rate";
+
+/// The denominator of sampling rates.
+pub const MILLION: u32 = 1_000_000;
+
+/// Settings for sampling traces and sending them to an OpenTelemetry collector.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Options {
+    /// `host:port` of the collector.
+    pub collector: String,
+    /// `service.name` of the spans.
+    pub service: String,
+    /// The attribute `service.instance.id` of the spans.
+    pub instance: Option<String>,
+    /// How many of a million calls without a parent span are traced. A call with a parent is traced if the parent is sampled.
+    pub rate: u32,
+}
 
 /// Reads the flags for tracing. `None` without `--enable-distributed-tracing`.
 pub(super) fn build(
