@@ -171,7 +171,7 @@ fn add_put(fields: &mut Fields, request: &pb::PutRequest) {
     }
 }
 
-/// Adds the writes of the branch that was taken, or of both if that is not known. Returns whether there are any.
+/// Adds the writes of the branch taken, or of both if `response` is empty. False if the transaction certainly wrote nothing.
 fn add_txn(fields: &mut Fields, request: &pb::TxnRequest, response: &[u8]) -> bool {
     if !store::has_writes(request) {
         return false;
@@ -223,7 +223,7 @@ fn add_writes(writes: &mut String, operations: &[pb::RequestOp]) {
 const HEADER_TAG: u8 = 0x0a;
 const SECOND_NUMBER_TAG: u8 = 0x10;
 
-/// The header of a response, which is its first field, and the rest.
+/// Splits an encoded response into its header and the bytes after it. `None` if it does not begin with a valid header.
 fn header(response: &[u8]) -> Option<(pb::ResponseHeader, &[u8])> {
     let mut rest = response.strip_prefix(&[HEADER_TAG])?;
     let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
@@ -231,7 +231,7 @@ fn header(response: &[u8]) -> Option<(pb::ResponseHeader, &[u8])> {
     Some((pb::ResponseHeader::decode(header).ok()?, rest))
 }
 
-/// The revision in the header of a response.
+/// The revision in the header of an encoded response. `None` if it has no valid header.
 pub(super) fn revision(response: &[u8]) -> Option<i64> {
     Some(header(response)?.0.revision)
 }

@@ -56,7 +56,7 @@ impl Outcome {
         Self::Done(kept, response.len().min(RESPONSE_BYTES))
     }
 
-    /// The first bytes of a gRPC response. Empty if there was none.
+    /// The first bytes of the gRPC response. Empty for a failed call and for a v2 request.
     pub(super) fn response(&self) -> &[u8] {
         match self {
             Self::Done(kept, length) => kept.get(..*length).unwrap_or_default(),

@@ -20,7 +20,7 @@ pub struct Entry {
     user: v2::ProvenUser,
 }
 
-/// Begins the audit record of a request, if the request may change something.
+/// Begins the audit record of a v2 request that may change something. `None` for any other HTTP request.
 pub fn begin(
     log: &Arc<AuditLog>,
     client: &Rc<Client>,

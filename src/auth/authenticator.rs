@@ -10,7 +10,7 @@ use super::jwt::Verified;
 use super::simple::SimpleTokens;
 use super::{Passwords, SimpleToken, Tokens};
 
-/// Rejected requests that a shard logs in a second. Further ones are counted.
+/// Most rejected requests that a shard logs in a second. Further ones are only counted.
 const REFUSALS_PER_SECOND: u32 = 10;
 
 /// Finds the user of each request on one shard.

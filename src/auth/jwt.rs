@@ -177,7 +177,7 @@ fn parse(part: &str) -> Option<Value> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
 }
 
-/// A numeric claim without its fraction. `default` if it is missing.
+/// A numeric claim without its fraction. `default` if the claim is missing, `None` if it is not a number.
 fn second(claims: &Value, name: &str, default: u64) -> Option<u64> {
     match claims.get(name) {
         None => Some(default),
@@ -273,7 +273,7 @@ fn read(setting: &'static str, path: &Path) -> Result<Vec<u8>, KeyError> {
     fs::read(path).map_err(|source| KeyError::Read { setting, path: path.to_owned(), source })
 }
 
-/// Reads a pair of keys. The public key can be derived from the private one.
+/// Reads the keys that verify and sign JWTs. `private` is the content of `priv-key`; without it there is no signing key.
 fn key_pair(
     options: &JwtOptions,
     private: Option<Vec<u8>>,
@@ -312,7 +312,7 @@ fn key_pair(
     }
 }
 
-/// Reads a public key, or the public key of a certificate.
+/// Parses a public key, or the public key of a certificate. `None` if `der` has no key for `algorithm`.
 fn public_key(
     algorithm: &'static dyn VerificationAlgorithm,
     der: &[u8],
@@ -341,7 +341,7 @@ fn private_key(scheme: Scheme, der: &[u8]) -> Option<Signing> {
 pub struct Verified(HashMap<Bytes, Claims>);
 
 impl Verified {
-    /// The content of a known token that is valid at `now`, in seconds of Unix time.
+    /// The claims of a cached token. `None` if it is not cached, or has expired at `now`, in seconds of Unix time.
     pub fn get(&self, token: &[u8], now: u64) -> Option<&Claims> {
         self.0.get(token).filter(|claims| now < claims.until)
     }

@@ -5,8 +5,8 @@
 //! - `authenticator`: all of these for one shard.
 //! - `jwt`: signed tokens with the name of their user.
 //!
-//! `store::auth` checks permissions. This module reads no clock and has no threads: the caller passes the time, and
-//! runs slow work.
+//! `store::auth` checks permissions. This module has no threads: the caller runs slow work, and passes the time at which
+//! a token or password is checked.
 
 mod authenticator;
 mod jwt;

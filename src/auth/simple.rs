@@ -54,7 +54,7 @@ pub struct SimpleToken {
     used: AtomicU64,
 }
 
-/// Hides the token.
+/// Keeps the secret text of the token out of debug output.
 impl fmt::Debug for SimpleToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SimpleToken").field("user", &self.user).finish_non_exhaustive()
@@ -141,7 +141,7 @@ impl SimpleTokens {
         self.search_at = SEARCH_MIN;
     }
 
-    /// Finds the user of a valid token, and renews the token. `password_hash` returns the user's current bcrypt hash.
+    /// Renews a token and returns its user; `None` if unknown or invalid. `password_hash` returns a user's current bcrypt hash.
     pub fn user<'a>(
         &self,
         token: &[u8],

@@ -63,7 +63,7 @@ pub fn commands_first(program: &Command, line: Vec<OsString>) -> Vec<OsString> {
     first.into_iter().chain(flags).chain(words).cloned().collect()
 }
 
-/// The command with this name, or the only one whose name begins with it.
+/// The subcommand called `name`, or else the only one that begins with `name`. `None` if there is none, or several.
 fn subcommand<'a>(command: &'a Command, name: &str) -> Option<&'a Command> {
     let mut longer = command.get_subcommands().filter(|inner| inner.get_name().starts_with(name));
     command.find_subcommand(name).or(longer.next().filter(|_| longer.next().is_none()))

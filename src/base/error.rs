@@ -132,7 +132,7 @@ pub enum Rejected {
     /// A token that is unknown or expired, or has an invalid signature.
     #[error("invalid auth token")]
     InvalidAuthToken,
-    /// A permission for an empty range; or, while authentication is enabled, a change that would remove `root`'s permissions.
+    /// A permission for an empty range, or a change that would remove `root`'s permissions while authentication is enabled.
     #[error("invalid auth management")]
     InvalidAuthManagement,
     /// Users or roles have changed since the caller's credentials were verified.

@@ -33,7 +33,7 @@ pub const TXN_OPS_DEFAULT: usize = 128;
 pub const COMPARED_KEYS_MAX: u64 = 1 << 26;
 /// Maximum number of operations and compares in a transaction that a gRPC proxy with `--namespace` rewrites.
 pub const PROXIED_TXN_ITEMS_MAX: usize = 65_536;
-/// A write without valid credentials is not proposed if it exceeds this size. A smaller one is refused only when it is applied.
+/// A write without valid credentials that exceeds this size is refused before it is proposed, not only when it is applied.
 pub const GUEST_WRITE_BYTES_MAX: usize = 16 * 1024;
 /// Most values in a JSON request other than a transaction, and most fields in an HTTP form.
 pub const TEXT_REQUEST_ITEMS_MAX: usize = 10_000;
@@ -69,7 +69,7 @@ pub const CATCH_UP_BYTES_MAX: usize = 512 * MIB;
 
 /// Default of `--quota-backend-bytes`: etcd's 2 GiB.
 pub const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
-/// Memory of unwritten changes after which a checkpoint begins.
+/// A checkpoint begins at the latest when the changes since the last one take this many bytes of memory.
 pub const CHECKPOINT_HEAP_BYTES: u64 = 64 * MIB as u64;
 /// Bytes of unwritten changes in memory that trigger a checkpoint: `memory_limit / 16`, at most [`CHECKPOINT_HEAP_BYTES`].
 pub const fn checkpoint_heap_bytes(memory_limit: u64) -> u64 {
@@ -83,7 +83,7 @@ pub const CHECKPOINT_RETRY: Duration = Duration::from_secs(10);
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 /// Most expired leases that one raft entry revokes. It bounds how long a concurrent put waits.
 pub const LEASES_PER_EXPIRY: usize = 512;
-/// Most keys that one raft entry deletes by revoking expired leases. A single lease with more keys gets an entry by itself.
+/// A raft entry that revokes expired leases takes no further lease once its leases have this many keys in total.
 pub const LEASE_KEYS_PER_EXPIRY: usize = 1024;
 pub const LEASE_CHECKPOINTS_PER_ENTRY: usize = 512;
 /// Most keep-alive and time-to-live requests of one shard that wait for a response from the log shard.
@@ -185,7 +185,7 @@ pub const ARCHIVE_RETRY_MAX: Duration = Duration::from_secs(30);
 /// How often the archiver removes files that are older than `--archive-retention`.
 pub const ARCHIVE_EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Timeout of a request without a deadline of the client: as in etcd, 5 s and two election timeouts.
+/// Timeout of a request that waits for raft: as in etcd, 5 s plus two election timeouts.
 pub const fn request_timeout(election_timeout: Duration) -> Duration {
     Duration::from_secs(5).saturating_add(election_timeout.saturating_mul(2))
 }

@@ -84,7 +84,7 @@ impl<'a> File<'a> {
     }
 }
 
-/// Decodes the first non-empty PEM block in `bytes`, whatever its label is. Its lines may be indented.
+/// Decodes the first non-empty PEM block in `bytes`, with any label. Its lines may be indented. `None` without a valid block.
 pub fn first_block(bytes: &[u8]) -> Option<Vec<u8>> {
     let text = String::from_utf8_lossy(bytes).lines().map(str::trim).collect::<Vec<_>>().join("\n");
     let blocks = File::parse(text.as_bytes()).blocks.into_iter();

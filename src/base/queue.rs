@@ -104,7 +104,7 @@ impl<T: Send + 'static> Queue<T> {
         is_idle
     }
 
-    /// Blocks the writer for `time`, or until the queue has reached `size`.
+    /// Blocks the writer thread for `time`, or until the queued items have reached `size` or the process is ending.
     pub fn pause(&self, time: Duration, size: usize) {
         let mut state = self.lock();
         state.wake_size = Some(size);

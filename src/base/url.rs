@@ -154,7 +154,7 @@ pub fn peer_urls(texts: &[String]) -> Result<Vec<String>, String> {
     texts.iter().map(|text| Ok(Url::parse(text)?.text)).collect()
 }
 
-/// Splits a URL after its scheme. `unix:/path` is the same as `unix:///path`.
+/// Splits a URL into its scheme and the rest. `None` without a scheme. `unix:/path` is the same as `unix:///path`.
 fn split_scheme(text: &str) -> Option<(&str, &str)> {
     let without_slashes = || text.split_once(':').filter(|(_, rest)| rest.starts_with('/'));
     text.split_once("://").or_else(|| {
@@ -162,7 +162,7 @@ fn split_scheme(text: &str) -> Option<(&str, &str)> {
     })
 }
 
-/// Decodes escapes such as `%20` in the path of a unix socket.
+/// Decodes escapes such as `%20` in the path of a unix socket. `None` for an invalid escape, or if the result is not UTF-8.
 fn unescape(text: &str) -> Option<String> {
     let mut parts = text.split('%');
     let mut bytes = parts.next()?.as_bytes().to_vec();
@@ -177,8 +177,7 @@ fn unescape(text: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// Splits at the colon before the port. Returns `None` for an IPv6 address without brackets, because it may end with a port
-/// or not.
+/// Splits `host:port`. `None` without a port, and for an IPv6 address without brackets, in which the port is ambiguous.
 fn split_host_port(authority: &str) -> Option<(&str, &str)> {
     if let Some(rest) = authority.strip_prefix('[') {
         let (host, port) = rest.split_once(']')?;

@@ -45,13 +45,13 @@ impl Metadata {
     }
 }
 
-/// An HTTP/2 connection to the endpoint `T`, with its token. Clones share the connection.
+/// An HTTP/2 connection to one endpoint, with its auth token. `T` identifies the endpoint. Clones share the connection.
 #[derive(Clone)]
 pub struct Link<T> {
     pub target: T,
     /// The gRPC metadata for calls on this connection, with the auth token if there is one.
     pub metadata: Metadata,
-    /// When this connection's auth token was requested.
+    /// When this connection got its auth token, or was opened if it has not logged in.
     pub(crate) since: Instant,
     /// Serial number that [`Failover`](crate::failover::Failover) assigns when it switches to this connection; 0 until then.
     pub(crate) number: u64,

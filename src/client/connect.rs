@@ -269,7 +269,7 @@ impl Write for Connection {
 }
 
 /// Connects to each of `endpoints`, which are `https://` URLs, and returns those with a valid certificate. `ca` is the file with
-/// trusted CAs. `None`: the system's.
+/// trusted CAs; without it, the system's CAs are trusted.
 ///
 /// # Errors
 /// The file cannot be used, or no certificate is valid.

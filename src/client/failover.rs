@@ -147,7 +147,7 @@ pub struct Failover<P: Policy> {
     /// Index of the connected endpoint, or of the one to try first, modulo the number of endpoints.
     next: Cell<usize>,
     current: RefCell<Option<Link<P::Target>>>,
-    /// Number of connections so far.
+    /// Number of connections so far, which is also the serial number of the newest one.
     links: Cell<u64>,
     /// Held during a connection attempt or a login, so that waiting calls share its result.
     connecting: Mutex<()>,

@@ -217,13 +217,13 @@ impl Client {
         self.spawn(async move |endpoints: Rc<Endpoints>| endpoints.stay_with(cluster));
     }
 
-    /// The status of each endpoint, or the reason why the endpoint cannot be used.
+    /// Each endpoint's URL, with its member's status or the reason why the endpoint cannot be used.
     pub async fn statuses(&self) -> Vec<(String, Result<StatusResponse, String>)> {
         let asked = self.run(|endpoints| async move { Ok(endpoints.statuses().await) }).await;
         asked.unwrap_or_default()
     }
 
-    /// Renews a lease. Returns its TTL, or 0 if the lease does not exist.
+    /// Renews a lease. Returns its TTL in seconds, or 0 if the lease does not exist.
     pub async fn keep_alive(&self, id: i64) -> Result<i64, Status> {
         let request = LeaseKeepAliveRequest { id };
         let (_requests, mut responses) =

@@ -92,7 +92,7 @@ pub(super) struct ServerPolicy {
     ca_flag: &'static str,
     /// Whether this client forwards calls for a proxy. If so, all its streams share one connection.
     passes: bool,
-    /// The cluster id that endpoints must have to be used: by default that of the first endpoint that responded.
+    /// The cluster id that usable endpoints must have. `None` until `stay_with` or the first usable endpoint sets it.
     cluster: Cell<Option<u64>>,
     timing: Timing,
 }
@@ -327,7 +327,7 @@ impl Endpoints {
         }
     }
 
-    /// The status of each endpoint, or the reason why the endpoint cannot be used.
+    /// Each endpoint's URL, with its member's status or the reason why the endpoint cannot be used.
     pub(super) async fn statuses(
         self: Rc<Self>,
     ) -> Vec<(String, Result<pb::StatusResponse, String>)> {

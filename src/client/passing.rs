@@ -16,7 +16,7 @@ use super::{CALL_TIMEOUT, Client, RESPONSES_MAX, Raw, Requests, Responses, forwa
 use crate::call::{Metadata, causes, is_broken};
 use crate::failover::{Policy, Timeout};
 
-/// Prefix of the status text with which etcd's members end calls while they have no leader.
+/// Prefix of etcd's status texts for a timeout. The member may be cut off from its leader, so the client changes endpoints.
 const TIMED_OUT: &str = "etcdserver: request timed out";
 
 impl Client {

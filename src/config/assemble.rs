@@ -134,7 +134,7 @@ fn max_request_bytes(settings: &Settings, warnings: &mut Vec<String>) -> Result<
     Ok(bytes.min(limits::REQUEST_BYTES_MAX))
 }
 
-/// Warns that `bound` is used instead of a value that is out of range.
+/// Warns that flag `name` is out of range, so that `bound` is used. `side` is "above the maximum" or "below the minimum".
 fn warn_of_bound(
     settings: &Settings,
     name: &'static str,
@@ -311,7 +311,7 @@ fn number<T: TryFrom<u64>>(settings: &Settings, name: &'static str) -> Result<T,
     })
 }
 
-/// Reads `--max-concurrent-streams`. Warns of a value above Urd's maximum, except for "no limit": the default, or 0 as in Go.
+/// Reads `--max-concurrent-streams`; 0 and the default mean "no limit", `u32::MAX`. Warns of other values above Urd's maximum.
 fn streams(settings: &Settings, warnings: &mut Vec<String>) -> Result<u32, Failure> {
     let streams: u32 = number(settings, "max-concurrent-streams")?;
     let bound = limits::STREAMS_PER_CONNECTION_MAX;

@@ -85,7 +85,7 @@ fn named(flags: &[(&str, Origin)]) -> String {
     names.collect::<Vec<_>>().join(", ")
 }
 
-/// Returns the advice for an argument that belongs to no flag.
+/// Advice for `word`, an argument that belongs to no flag; may be empty. `after` is the boolean flag right before `word`, if any.
 fn without_flag(after: Option<&str>, word: &str) -> String {
     let Some(flag) = after.and_then(names::find) else {
         // Recognize a stray `etcd` or `urd`: containers often repeat the program's name after the entry point of the image.

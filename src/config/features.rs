@@ -8,7 +8,7 @@ use super::gates::{
 };
 use super::settings::Settings;
 
-/// The value that `--feature-gates` gives `gate`, by name or through `AllAlpha`. `gate` must be one that has an effect in Urd.
+/// The value of `gate` in `--feature-gates`, by name or through `AllAlpha`; `None` if unset. `gate` must have an effect in Urd.
 pub(super) fn value(settings: &Settings, gate: &str) -> Result<Option<bool>, Failure> {
     let gates = settings.read("feature-gates", parse)?;
     let all = gates.get(ALL_ALPHA).filter(|_| gate != AUTO_PROMOTE);

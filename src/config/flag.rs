@@ -35,7 +35,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// Checks the syntax of a value. Returns it with booleans spelled as `true` or `false`.
+    /// Checks the syntax of a flag's value, and returns the value, with a boolean spelled as `true` or `false`.
     pub(super) fn check(self, value: &str) -> Result<String, String> {
         match self {
             Kind::Bool => return values::boolean(value).map(|value| value.to_string()),

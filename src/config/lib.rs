@@ -68,7 +68,7 @@ pub use self::tls::Tls;
 /// The configuration of a member. Each field is a flag or a group of flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// `--config-file`. All other fields come from this file.
+    /// `--config-file`. If it is set, all other fields come from that file or from the defaults.
     pub config_file: Option<PathBuf>,
     /// Name of this member in the initial cluster.
     pub name: String,
@@ -173,7 +173,7 @@ pub struct Config {
     /// The etcd to migrate from.
     pub migrate_from: Option<Source>,
 
-    /// Number of executors. `None` means one for each CPU.
+    /// `--shards`: the number of shards. `None` means one for each CPU.
     pub shards: Option<NonZeroUsize>,
     /// CPUs to use, in ascending order. `None` means all that the process may use.
     pub cpus: Option<Vec<usize>>,
@@ -249,7 +249,7 @@ impl Config {
         i64::try_from(milliseconds.div_ceil(1000)).unwrap_or(i64::MAX)
     }
 
-    /// The subdirectory `member` of the data directory, which has the member's files.
+    /// The subdirectory `member/urd` of the data directory, which has the member's files.
     pub fn state_dir(&self) -> PathBuf {
         state_dir(&self.data_dir)
     }
@@ -259,7 +259,7 @@ impl Config {
         log_dir(&self.state_dir(), self.wal_dir.as_deref())
     }
 
-    /// The directory of the checkpoint file.
+    /// The directory of the storage engine's files.
     pub fn tree_dir(&self) -> PathBuf {
         tree_dir(&self.state_dir())
     }
@@ -273,8 +273,7 @@ impl Config {
         Identity { member, cluster: identity::cluster_id(&ids) }
     }
 
-    /// The index of this member among the initial members on the same host, judged by their peer URLs. `None` if it is the
-    /// only one.
+    /// The rank, by peer port, of this member among the initial members with the same peer host. `None` if it is the only one.
     pub fn index_on_host(&self) -> Option<usize> {
         let (_, own_host, own_port) =
             self.initial_cluster.members.get(&self.name)?.first()?.normalized();
@@ -331,7 +330,7 @@ pub fn log_dir(state_dir: &Path, wal_dir: Option<&Path>) -> PathBuf {
     wal_dir.map_or_else(|| state_dir.join("wal"), Path::to_owned)
 }
 
-/// The directory of the checkpoint file, for a [`state_dir`].
+/// The directory of the storage engine's files, for a [`state_dir`].
 pub fn tree_dir(state_dir: &Path) -> PathBuf {
     state_dir.join("tree")
 }

@@ -85,7 +85,7 @@ fn config_file(settings: &Settings, environment: &mut Environment) -> Option<Pat
     variable.map(|(_, path)| path.into())
 }
 
-/// As in etcd, a configuration file replaces all flags and variables. Returns a warning if others are set.
+/// A warning that lists the flags and variables which the configuration file overrides, as in etcd. `None` if none is set.
 fn ignored(path: &Path, settings: &Settings, environment: &Environment) -> Option<String> {
     let flags = settings.names().filter(|name| *name != "config-file");
     let mut ignored: Vec<String> = flags.map(|name| format!("--{name}")).collect();

@@ -17,7 +17,7 @@ const CA: &str = "migrate-from-cacert";
 const CERT: &str = "migrate-from-cert";
 const KEY: &str = "migrate-from-key";
 
-/// Returns the etcd to migrate from. `own` has the client URLs of this member.
+/// Returns the etcd to migrate from, or `None` without `--migrate-from`. `own` has the client URLs of this member.
 pub(super) fn build(
     settings: &Settings,
     own: &[Url],

@@ -7,7 +7,7 @@ pub(super) fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)
 }
 
-/// Whether `name` differs from `known` by at most two added, missing or changed characters.
+/// Whether `name` differs from `known` by at most two typos, and by at most one for every three of its characters.
 pub(super) fn is_misspelt(name: &str, known: &str) -> bool {
     let changes = strsim::damerau_levenshtein(name, known);
     changes <= 2 && 3 * changes <= name.len()

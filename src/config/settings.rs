@@ -61,7 +61,7 @@ impl Settings {
         }
     }
 
-    /// Returns the value as a path, or `None` if it is empty.
+    /// The value of flag `name` as a path. `None` if it is empty.
     pub(super) fn path(&self, name: &'static str) -> Option<PathBuf> {
         Some(self.text(name)).filter(|path| !path.is_empty()).map(PathBuf::from)
     }
@@ -100,7 +100,7 @@ impl Settings {
         self.read(name, |text| (!text.is_empty()).then(|| read(text)).transpose())
     }
 
-    /// Warns if `name` is set but has no effect because `other` is not set.
+    /// Warns that flag `name`, if it is set, has no effect without flag `other`. Call it only if `other` is not set.
     pub(super) fn warn_without(&self, name: &'static str, other: &str, warnings: &mut Vec<String>) {
         if !self.text(name).is_empty() && self.is_set(name) {
             let from = self.origin(name).suffix();

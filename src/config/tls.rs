@@ -86,8 +86,8 @@ pub(super) fn build(settings: &Settings, warnings: &mut Vec<String>) -> Result<T
     })
 }
 
-/// The source address of peer connections with the feature gate `SetMemberLocalAddr`. As in etcd, it is the first advertised peer
-/// IP address that is neither loopback nor unspecified.
+/// The source address of peer connections: as in etcd, the first advertised peer IP address that is neither loopback nor
+/// unspecified. `None` without such an address, or without the feature gate `SetMemberLocalAddr`.
 fn local_address(
     settings: &Settings,
     warnings: &mut Vec<String>,

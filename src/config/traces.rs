@@ -27,7 +27,7 @@ pub struct Options {
     pub rate: u32,
 }
 
-/// Reads the flags for tracing. `None` without `--enable-distributed-tracing`.
+/// Reads the flags for tracing. `None` without `--enable-distributed-tracing`, or if the collector's address is invalid.
 pub(super) fn build(
     settings: &Settings,
     warnings: &mut Vec<String>,

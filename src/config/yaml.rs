@@ -49,7 +49,7 @@ pub(super) struct Malformed {
     pub(super) reason: String,
 }
 
-/// Parses the first document. Returns `Null` if there is none.
+/// Parses the first YAML document in `text`. Its root is `Null` if there is no document.
 pub(super) fn parse(text: &str) -> Result<Document, Malformed> {
     let mut tree = Tree { events: Parser::new_from_str(text), anchors: BTreeMap::new(), nodes: 0 };
     let root = loop {

@@ -19,7 +19,7 @@ const READ_AHEAD_BYTES: usize = 2 << 20;
 
 pub(crate) type Checked<T> = Result<T, Box<Damage>>;
 
-/// Remaining budget, in pages, for verifying the checksums of pages that were verified before.
+/// How many more times reads may verify the checksum of an already verified page. `allow_rechecks` refills this budget.
 static RECHECKS: AtomicI64 = AtomicI64::new(0);
 
 /// Sets how many already verified pages the next reads verify again; call it at intervals. A mapped page can change when the

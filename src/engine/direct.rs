@@ -20,7 +20,7 @@ thread_local! {
     static QUEUE: RefCell<Option<Queue>> = RefCell::new(Queue::new());
 }
 
-/// Runs all `reads` concurrently. `take` gets the bytes of each element, or `None` if the element is `None` or its read failed.
+/// Runs up to `READS_MAX` reads at once. `take` gets the bytes of each, or `None` if it is absent, is too long, or has failed.
 pub(crate) fn read_all<T>(
     reads: &[Option<Read<'_>>],
     take: impl FnOnce(&[Option<&[u8]>]) -> T,

@@ -57,7 +57,7 @@ impl Failure {
     }
 }
 
-/// Parses the name of a data file into its kind (history, keys or tables) and its number.
+/// Parses the name of a data file into its kind (history, keys or tables) and its number. `None` for any other file.
 pub(crate) fn parse(name: &str) -> Option<(Role, u64)> {
     let number =
         u64::from_str_radix(name.get(..16)?, 16).ok().filter(|number| *number < 1 << 63)?;
@@ -164,7 +164,7 @@ fn absent<D: Disk>(disk: &D, name: &str, removal: io::Result<()>) -> Result<(), 
     }
 }
 
-/// Writes a file and flushes it. Its name is not durable yet. After an error the file is removed.
+/// Writes and syncs the file of `output`, but not its directory. Returns `output` and the opened file. An error removes the file.
 pub(crate) async fn write<D: Disk>(
     disk: &D,
     output: Output,

@@ -72,7 +72,7 @@ pub(crate) fn for_url(text: &str) -> String {
     }
 }
 
-/// Parses a duration that was set where a number of milliseconds is expected.
+/// Converts a duration with units, such as `1s`, to milliseconds. `None` if it is invalid or below 1 ms.
 pub(crate) fn in_milliseconds(text: &str) -> Option<i64> {
     in_nanoseconds(text).map(|nanoseconds| nanoseconds / (SECOND / 1000)).filter(|it| *it > 0)
 }
@@ -111,14 +111,14 @@ pub fn whole(text: &str) -> Option<i64> {
     (number.fract() == 0.0 && number.abs() <= EXACT).then_some(number as i64)
 }
 
-/// Parses a duration such as `1d`, `2 weeks` or `1h 30min`.
+/// Parses a duration such as `1d`, `2 weeks` or `1h 30min`. `None` if it is invalid or zero.
 fn in_nanoseconds(text: &str) -> Option<i64> {
     let text: String = text.chars().filter(|c| !c.is_whitespace()).collect();
     let size = |unit: &str| Some(TIMES.iter().find(|(words, _)| words.contains(&unit))?.1);
     sum(&text, size).filter(|total| *total > 0)
 }
 
-/// Formats a duration in the largest unit of Go that gives a whole number.
+/// Formats a duration in the largest of Go's units `h`, `m`, `s`, `ms` and `ns` that gives a whole number.
 fn in_gos_units(nanoseconds: i64) -> String {
     let units = [("h", 3600 * SECOND), ("m", 60 * SECOND), ("s", SECOND), ("ms", SECOND / 1000)];
     let unit = units.iter().find(|(_, unit)| nanoseconds % unit == 0).unwrap_or(&("ns", 1));

@@ -1,4 +1,4 @@
-//! Reads `/etc/resolv.conf` as glibc and Go do: what is not understood is skipped.
+//! Reads `/etc/resolv.conf` as glibc and Go do, skipping invalid lines.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::{env, fs};
 
 use simple_dns::Name;
 
-/// Name servers that are used from resolv.conf. Further ones are ignored.
+/// Most name servers that are taken from resolv.conf. Further ones are ignored.
 const SERVERS_MAX: usize = 3;
 
 /// The settings of the DNS resolver, as resolv.conf(5) describes them.
@@ -64,7 +64,7 @@ fn parse(text: &str, host_name: &str) -> Conf {
     conf
 }
 
-/// Parses a name server's address, which may name an interface: `fe80::1%eth0`. Host names are invalid.
+/// Parses a name server's IP address, which may name an interface: `fe80::1%eth0`. `None` for other text, such as a host name.
 fn server(word: &str) -> Option<SocketAddr> {
     word.split('%').next()?.parse::<IpAddr>().ok()?;
     (word, 53).to_socket_addrs().ok()?.next()
@@ -80,7 +80,7 @@ pub(super) fn name(text: &str) -> Option<Name<'static>> {
     Name::new(text).ok().filter(|_| !has_empty_label).map(Name::into_owned)
 }
 
-/// Sets an option. Numbers have the bounds of resolv.conf(5).
+/// Applies one word of an `options` line of resolv.conf, such as `ndots:2`. Numbers are clamped as in resolv.conf(5).
 fn set(conf: &mut Conf, word: &str) {
     let (name, number) = word.split_once(':').unwrap_or((word, ""));
     match (name, number.parse::<usize>()) {

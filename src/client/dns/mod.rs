@@ -121,8 +121,8 @@ async fn look_up(conf: &Conf, name: String, is_encrypted: bool) -> Result<Vec<Se
     Err(Missing { name, reason })
 }
 
-/// The names to look up, in this order: `name` itself, and `name` with each domain of the search list. The list is not used
-/// if `name` ends with a dot.
+/// The names to look up in order: `name` with each domain of the search list, and `name` itself, which is first if it has at
+/// least `ndots` dots, and else last. A `name` that ends with a dot is the only one.
 fn searched(name: &str, conf: &Conf) -> Vec<String> {
     if name.ends_with('.') {
         return vec![name.to_owned()];

@@ -19,7 +19,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// Reads the next final response from `stream`, and no byte after it. Fails if the body is longer than `bytes_max`.
+    /// Reads a response from `stream`, skipping 1xx responses, and no byte after it. Fails if the body exceeds `bytes_max`.
     pub async fn read(
         stream: &mut (impl AsyncBufRead + Unpin),
         bytes_max: usize,

@@ -91,7 +91,7 @@ fn proxy_for(url: &Uri, proxy: &str, exceptions: &str) -> Option<Intercept> {
     find(exceptions)
 }
 
-/// Percent-encodes all before the last `@` of a proxy's URL, so that no part of a password is taken for the host, and logged.
+/// Percent-encodes the user and password in a proxy's URL, so that no part of a password is taken for the host, and logged.
 fn escape_login(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     let Some((login, address)) = rest.rsplit_once('@') else { return url.to_owned() };

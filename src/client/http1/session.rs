@@ -60,7 +60,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
         Session(BufReader::with_capacity(RECEIVE_BYTES, stream))
     }
 
-    /// Sends an encoded request and reads the response, whose body may have `bytes_max`. After an error, drop the session.
+    /// Sends an encoded request and reads the response. Fails if its body exceeds `bytes_max`. After an error, drop the session.
     pub async fn send(&mut self, request: &[u8], bytes_max: usize) -> io::Result<Answer> {
         let sent = self.write(request).await;
         // Read even after a failed write: a server that refuses an upload may respond and close before the upload ends.

@@ -62,7 +62,7 @@ impl From<Violation> for rustls::Error {
     }
 }
 
-/// The fields of a certificate. All are DER, except for the contents in `serial` and `signature`.
+/// The fields of a certificate. The byte slices are DER, but `serial` and `signature` lack their tag and length.
 struct Fields<'a> {
     signed: &'a [u8],
     /// The X.509 version as it is encoded: 0 means version 1.

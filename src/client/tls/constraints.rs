@@ -210,7 +210,7 @@ fn authority(uri: &str) -> &str {
     authority.and_then(|authority| authority.rsplit('@').next()).unwrap_or_default()
 }
 
-/// The local part of an e-mail address without its quoting, and the domain.
+/// Splits an e-mail address into its local part, without quoting, and its domain. `None` if the address is invalid.
 fn mailbox(text: &str) -> Option<(String, &str)> {
     let (local, domain) = text.rsplit_once('@')?;
     let is_atom = |atom: &str| {

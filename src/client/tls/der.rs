@@ -26,13 +26,13 @@ pub(super) fn values(bytes: &[u8]) -> Option<Vec<Any<'_>>> {
     Some(encoded_values(bytes)?.into_iter().map(|(value, _)| value).collect())
 }
 
-/// The elements of the sequence with which `bytes` begin.
+/// The elements of the DER sequence at the start of `bytes`. `None` if no valid sequence is there.
 pub(super) fn sequence(bytes: &[u8]) -> Option<Vec<Any<'_>>> {
     let (_, value) = Any::from_der(bytes).ok()?;
     elements(&value)
 }
 
-/// The elements of a value that must be a sequence.
+/// The elements of a DER sequence. `None` if `value` has another type, or an element is invalid.
 pub(super) fn elements<'a>(value: &Any<'a>) -> Option<Vec<Any<'a>>> {
     (kind(value)? == Tag::Sequence).then(|| values(value.data))?
 }

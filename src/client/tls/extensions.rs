@@ -26,7 +26,7 @@ pub(super) enum Purpose {
 pub(super) struct Extensions {
     /// `CA` of the basic constraints. `None` without that extension.
     pub(super) is_ca: Option<bool>,
-    /// How many intermediate CAs may be below this certificate.
+    /// Most intermediate CAs that a chain may have below this certificate. `None`: no limit.
     pub(super) path_length: Option<u32>,
     /// Whether there is a key usage that lacks `keyCertSign`.
     pub(super) forbids_issuing: bool,

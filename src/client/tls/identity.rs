@@ -204,7 +204,7 @@ fn authorities(path: &Path, files: &mut Vec<File>) -> Result<Trusted, Error> {
     Ok(certificates.into())
 }
 
-/// A certificate chain with its key, if both files are given. Adds the chain's file to `files`.
+/// Reads a certificate chain and its key, and adds the chain's file to `files`. `None` if no path is given. Fails if only one is.
 fn pair(
     certificate: Option<&Path>,
     key: Option<&Path>,

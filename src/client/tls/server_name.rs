@@ -77,7 +77,7 @@ pub(super) fn hide(records: &mut [u8]) -> Hello {
     Hello::Hidden
 }
 
-/// Whether `message` has a whole `ClientHello`, or begins as another message.
+/// Whether `message` needs no more bytes: it has a whole `ClientHello`, or is a handshake message of another type.
 fn is_complete(message: &[u8]) -> bool {
     match *message {
         [CLIENT_HELLO, a, b, c, ref body @ ..] => {

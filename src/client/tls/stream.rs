@@ -65,7 +65,7 @@ pub struct Encrypted<S> {
     undecrypted: Vec<u8>,
     /// True on the server side until the client's first byte arrives, which shows whether the client uses TLS.
     is_new: bool,
-    /// The part of a `ClientHello` that has arrived, while one is expected.
+    /// The bytes of a `ClientHello` that have arrived so far. `None` if no `ClientHello` is expected.
     hello: Option<Vec<u8>>,
     names: Option<Names>,
 }
@@ -133,7 +133,7 @@ impl<S> Stream<S> {
         }
     }
 
-    /// The protocol that ALPN has negotiated.
+    /// The protocol that ALPN has negotiated, such as `h2`. `None` without TLS or without ALPN.
     pub fn protocol(&self) -> Option<&[u8]> {
         match self {
             Self::Plain(_) => None,
@@ -215,7 +215,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         Ok(())
     }
 
-    /// Decrypts received bytes while `rustls` has space. An empty slice means the end of the stream.
+    /// Decrypts `bytes` while `rustls` has space, and keeps the rest in `undecrypted`. Empty `bytes` mean the end of the stream.
     fn decrypt(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         loop {
             self.tls.read_tls(&mut bytes)?;

@@ -17,7 +17,7 @@ use super::period::{OutOfDate, Time};
 /// Interval between checks for changed TLS files.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Device, inode, size, and the times of the last changes of content and metadata. `None` if the file is missing.
+/// A file's device and inode combined, its size, and its mtime and ctime as seconds and nanoseconds. `None` if `stat` fails.
 type Stamp = Option<[u64; 6]>;
 
 /// The TLS identities whose files this process watches, each with its purpose, such as "client".

@@ -146,7 +146,7 @@ fn poll_done(wait: &mut Option<BoxedLocal<()>>, context: &mut Context<'_>) -> bo
     wait.is_none()
 }
 
-/// Sends new events to the synced watchers of this shard. Returns whether there are more.
+/// Queues a bounded number of new events for the synced watchers of this shard. Returns true if events are left.
 pub fn deliver_events<N: Watching>(node: &N) -> bool {
     let published = node.published();
     let mut hub = node.state().watchers.borrow_mut();

@@ -187,7 +187,7 @@ impl Outbox {
         self.bytes = self.queue.iter().map(Queued::cost).sum();
     }
 
-    /// Dequeues watch responses, and counts their events. A response with events gets `header`, but keeps its queued revision.
+    /// Dequeues the next responses, with their number of events; `None` if empty. Events get `header` with their own revision.
     pub(super) fn take(&mut self, header: ResponseHeader) -> Option<(Output, usize)> {
         let (mut frames, mut events) = (Frames::default(), 0);
         while let Some(next) = self.queue.front_mut() {

@@ -56,7 +56,7 @@ pub(super) enum Progress {
 pub(super) struct Watcher {
     /// The next revision whose events the watcher needs. It is not advanced while the watcher is synced.
     pub(super) next: Revision,
-    /// The watcher's user. Most watchers of a stream share one allocation.
+    /// The user that created the watcher; `None` for an anonymous client. Most watchers of a stream share one allocation.
     pub(super) owner: Option<Arc<Owner>>,
     pub(super) group: u32,
     pub(super) state: State,
