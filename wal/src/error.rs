@@ -98,8 +98,7 @@ impl WriteError {
         }
     }
 
-    /// Converts the failed write to a plain I/O error, for `Log::open`. No entry is being appended then, so the process can go
-    /// on.
+    /// Converts the failed write to a plain I/O error, for `Log::open`. That appends no entry, so the process need not end.
     pub(crate) fn into_source(self) -> io::Error {
         match self {
             WriteError::Io { source, .. } => source,

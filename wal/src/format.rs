@@ -6,7 +6,7 @@
 //! ```text
 //! segment   ┌────────────────┬───────────────┬───────────────┬─────┬───────────────────────┐
 //!           │ segment header │ write         │ write         │ ... │ zeros, or leftovers   │
-//!           │ 36 B, padded   │ padded        │ padded        │     │ of an earlier life    │
+//!           │ 36 B, padded   │ padded        │ padded        │     │ in a recycled file    │
 //!           └────────────────┴───────────────┴───────────────┴─────┴───────────────────────┘
 //!           0                4096            + n blocks
 //!
@@ -182,7 +182,7 @@ fn put(record: &mut [u8], at: usize, field: &[u8]) {
     record.get_mut(at..at + field.len()).expect(IN_RECORD).copy_from_slice(field);
 }
 
-/// The first block of a segment.
+/// The header at the start of a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub(crate) id: SegmentId,
@@ -362,7 +362,7 @@ pub(crate) fn may_be_write_head(bytes: &[u8], segment: SegmentId) -> bool {
 pub(crate) struct WriteHead {
     /// The log was durable up to this position when the write was encoded. Recovery uses it to tell damage from a torn tail.
     pub(crate) durable: Position,
-    /// Length of the whole write, head included, padding not.
+    /// Length of the whole write in bytes, with its first frame and without its padding.
     pub(crate) bytes: u32,
 }
 
@@ -435,8 +435,7 @@ impl<'a> Encoder<'a> {
         Encoder { buffer, at: 0, stamp, previous }
     }
 
-    /// Appends a frame and returns where it starts. The payload comes in parts, so that callers need
-    /// not join them.
+    /// Appends a frame and returns its offset in the buffer. The payload comes in parts, so that callers need not join them.
     pub(crate) fn frame(&mut self, kind: Kind, index: u64, payload: [&[u8]; 2]) -> usize {
         let [head, body] = payload;
         let length = head.len() + body.len();
@@ -457,7 +456,7 @@ impl<'a> Encoder<'a> {
         start
     }
 
-    /// The bytes of all frames that have been encoded for this write, without padding.
+    /// The size of all frames that have been encoded for this write, without padding.
     pub(crate) fn bytes(&self) -> usize {
         self.at
     }

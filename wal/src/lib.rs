@@ -26,13 +26,13 @@
 //! |---|---|
 //! | `format` | the layout: encoding and verifying. No I/O |
 //! | `scan` | reads one segment up to the first flaw, and collects the sync markers after it |
-//! | `recover` | scan, decide (the table), report, repair |
+//! | `recover` | scans all segments, tells a torn tail from damage, reports, repairs |
 //! | `salvage` | reads the sound writes of a damaged log; verifies the segments of an open one |
 //! | `segment` | segment files: names, creation, reuse |
 //! | `writer` | lays out one write; the window of writes in flight |
 //! | `index` | the place of each entry |
 //! | `log` | the API; `log::read`, `log::check`, `log::offline` |
-//! | `disk` | the disk as a trait: `uring`, `plain`, `memory`, `read_only`; `map` has the only unsafe code |
+//! | `disk` | the disk as a trait: `real`, `plain`, `memory`, `read_only`; `map` has the only unsafe code |
 //!
 //! # What it may know
 //!
@@ -56,7 +56,7 @@
 //!
 //! - It does not interpret payloads or hard states.
 //! - It does not retry or roll back a failed write: the log refuses everything from then on, and
-//!   **the process must end** ([`WriteError`]).
+//!   **the process must end** ([`WriteError`]). Only a write that meets a full disk can be repeated.
 //! - By itself it does not detect that its last writes are lost. Its owner records
 //!   [`Log::durable_end`] elsewhere, for [`Log::open_reaching`]: see `FORMAT.md`, "The known end".
 //! - It does not lock its directory, batch, compress, encrypt or keep snapshots.

@@ -31,8 +31,8 @@ use crate::scan::SegmentScan;
 use crate::segment::{self, Origin, Prepare, Prepared, Ready, Retired};
 use crate::writer::{Batch, Completed, Entry, Seat, Window, WriteNumber};
 
-/// Entries with a payload up to this size may use the log space that is reserved for hard states. So a new leader can append its
-/// empty entry on a full disk. For larger entries, the caller must check [`Log::has_space`] first.
+/// An append of one entry with at most this many bytes of payload may use the log space that is reserved for hard states. So a
+/// new leader can append its empty entry on a full disk. For larger appends, the caller must check [`Log::has_space`] first.
 const KEPT_ENTRY_BYTES: usize = 16;
 /// Number of empty log segments that are prepared in advance, besides the one being written.
 const READY_MAX: usize = 1;
@@ -135,7 +135,7 @@ pub struct Write<F> {
 /// Invariants:
 /// - `segments` is never empty; the last is the one appended to, and `chain` is the checksum of its
 ///   last frame.
-/// - No writes go to the files of the other segments any more.
+/// - No new write goes to any other segment; earlier writes to it may still be in flight.
 /// - `index` covers exactly the entries of the writes accepted so far.
 /// - No segment in `files.ready` has an id below that of a segment in `segments`.
 pub struct Log<D: Disk> {
@@ -234,9 +234,8 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Makes the first segment after the log is opened. It is small, so that zeroing it is quick, and a process that keeps
-    /// crashing does not fill the disk with segments. On a full disk it is smaller still, so that a member can at least start and
-    /// vote.
+    /// Makes the first segment after the log is opened. It is small, so that zeroing it is quick, and repeated crashes do not
+    /// fill the disk with segments. On a full disk it is smaller still, so that a member can at least start and vote.
     async fn make_first(&mut self) -> Result<Ready<D::File>, OpenError> {
         let bytes = options::OPENING_BYTES.min(self.options.segment_bytes);
         let header = SegmentHeader { bytes, ..self.next_header() };
@@ -379,8 +378,8 @@ impl<D: Disk> Log<D> {
     }
 
     /// Appends an empty write to an idle log, as proof that earlier writes were durable. Without it, recovery would take damage
-    /// to the last write for a torn write, and cut it off. `None` while writes are in flight, if the last write was a sync
-    /// marker, or if only the space reserved for hard states is left.
+    /// to the last write for a torn write, and cut it off. `None` if writes are in flight, the last write was a sync marker, a
+    /// `Log::restart` is not written yet, the log has failed, or only the space reserved for hard states is left.
     pub fn sync_marker(
         &mut self,
     ) -> Option<Write<impl Future<Output = Result<Completed, WriteError>> + use<D>>> {
@@ -444,8 +443,8 @@ impl<D: Disk> Log<D> {
         self.restart_pending = true;
     }
 
-    /// Returns a background job that recycles trimmed segments and creates the next one, if needed. Run the job, and pass its
-    /// result to [`prepared`](Log::prepared). This call is cheap: make it after every append, trim and `prepared`.
+    /// A background job that recycles trimmed segments and creates the next one; `None` if one runs already or none is needed.
+    /// Run it, and pass its result to [`prepared`](Log::prepared). Cheap: call this after every append, trim and `prepared`.
     pub fn prepare(&mut self) -> Option<Prepare<D>> {
         let wanted = self.files.ready.len() < READY_MAX;
         let work = wanted || !self.files.retired.is_empty() || !self.files.close.is_empty();

@@ -56,7 +56,7 @@ fn mix(salt: u64, id: u64) -> u32 {
     (z ^ (z >> 31)) as u32
 }
 
-/// Bytes of a log segment reserved for raft's hard states: a sixteenth of it up to 256 KiB, but enough for four elections.
+/// Bytes of a log segment reserved for raft's hard states: a sixteenth of it up to 256 KiB, but at least four blocks.
 pub(crate) fn reserve_bytes(segment_bytes: u32, block: u32) -> usize {
     let least = 4 * block as usize;
     format::padded((segment_bytes as usize / 16).min(256 << 10), block).max(least)

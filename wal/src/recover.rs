@@ -9,7 +9,7 @@
 //! torn by a power cut looks like one damaged afterwards. A *later* write can tell, because its sync
 //! marker names the position up to which the log was durable. If any later write has a sync marker
 //! beyond the place, then the log was durable there and something is lost: **damage**, and the log
-//! does not open. If none has, no acknowledged write can be missing: the log is **cut** there.
+//! does not open. If none has, the place counts as a torn write: the log is **cut** there.
 //!
 //! *What this cannot detect*: damage to writes without a later sync marker, that is, those
 //! acknowledged after the last surviving write was encoded: one write, or as many as were in flight

@@ -54,7 +54,7 @@ impl Fragment {
 pub struct Salvage {
     /// The unbroken sequences of entries that were recovered, in the order in which they were written.
     pub fragments: Vec<Fragment>,
-    /// Whether the recovered writes reach the end of the damaged log. If not, durable writes after them are lost.
+    /// Whether the recovered writes reach the furthest position that may have been durable. If not, later writes count as lost.
     pub has_end: bool,
 }
 
@@ -80,7 +80,7 @@ pub async fn salvage<D: ReadDisk>(disk: &D, known_end: Position) -> Result<Salva
 #[derive(Default)]
 struct Walk {
     fragments: Vec<Fragment>,
-    /// The end of the last valid write. `crc` is the checksum of that write's last frame.
+    /// The position after the last valid write that was read so far. The field `crc` is the checksum of that write's last frame.
     end: Position,
     crc: u32,
     /// The furthest position up to which the log may have been durable. If the valid writes end before it, data count as lost.

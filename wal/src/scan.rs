@@ -123,7 +123,7 @@ impl SegmentScan {
         self.run.last().map_or(0, |write| write.crc)
     }
 
-    /// The log's last index after the segment's last valid write.
+    /// The log's last index after the segment's last valid write. 0 without valid writes.
     pub(crate) fn last(&self) -> u64 {
         self.run.last().map_or(0, |write| write.last)
     }
@@ -211,7 +211,7 @@ impl SegmentScan {
     }
 }
 
-/// The head of a write of this segment, if `bytes` begins with a valid one.
+/// Decodes the frame that begins a write. `None` unless `bytes` begins with a valid one of the segment with `header`.
 pub(crate) fn head_at(bytes: &[u8], header: &SegmentHeader) -> Option<WriteHead> {
     if !format::may_be_write_head(bytes, header.id) {
         return None;

@@ -206,7 +206,7 @@ pub(crate) struct Retired {
 /// Whether this process or an earlier one wrote a log segment. Only the files of this process may be reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// This process wrote the segment, and all its writes have completed.
+    /// This process created the segment, so no delayed write of another process can reach its file.
     This,
     /// An earlier process wrote the segment. Its delayed writes may still reach the file, so this process never writes to it.
     Earlier,

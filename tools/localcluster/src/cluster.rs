@@ -1,6 +1,6 @@
 //! The cluster's directory. Its `cluster.json` has the members and their processes.
 //!
-//! Each command locks the directory until it ends, so commands run one after the other. The file is replaced as a
+//! Each command locks the directory, so commands run one after the other. `cluster.json` is replaced as a
 //! whole, at once after the start of each process.
 
 use crate::failure::Failure;
@@ -124,7 +124,7 @@ impl Cluster {
         })
     }
 
-    /// The index of the named member, or those of all members.
+    /// Indexes into `settings.members`: only the member `name`, or all members if `name` is `None`.
     pub(crate) fn select(&self, name: Option<&str>) -> Result<Vec<usize>, Failure> {
         match name {
             Some(name) => Ok(vec![self.find(name)?]),

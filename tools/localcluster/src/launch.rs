@@ -44,7 +44,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a stopped member. It outlives this program.
+    /// Starts the stopped member with the index `nth`. Its process outlives this program.
     pub(crate) fn launch(&mut self, nth: usize) -> Result<(), Failure> {
         let program = self.settings.server.clone();
         let mut command = server::command(&program, &[]);
@@ -105,7 +105,7 @@ impl Cluster {
         }
     }
 
-    /// One of the members with the indexes `places` that is not ready, with the reason.
+    /// The index of a member that is not ready, and the reason. `None` if all members with the indexes `places` are ready.
     fn not_ready(&self, places: &[usize]) -> Result<Option<(usize, String)>, Failure> {
         let answers = ask::all(self)?;
         for &nth in places {

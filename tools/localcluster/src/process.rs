@@ -41,7 +41,7 @@ pub(crate) enum Action {
 }
 
 impl Process {
-    /// The identity of a child that was just started from `program`.
+    /// The identity of a child that was just started from `program`. `None` if `/proc` has no process `pid`.
     pub(crate) fn of_child(pid: u32, program: &Path) -> Option<Process> {
         let pid = i32::try_from(pid).ok()?;
         Some(Process { pid, start_ticks: Stat::of(pid)?.start_ticks, program: program.into() })

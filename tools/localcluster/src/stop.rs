@@ -28,7 +28,7 @@ pub(crate) fn run(dir: &Path, args: &Args, out: &mut impl Write) -> Result<(), F
 }
 
 impl Cluster {
-    /// Stops those members with the indexes `places` that run, all at the same time. Returns their indexes.
+    /// Sends SIGTERM to the members with the indexes `places`, and waits for their exit. Returns the indexes of those that ran.
     pub(crate) fn stop(&self, places: &[usize], timeout: Duration) -> Result<Vec<usize>, Failure> {
         let mut signalled = Vec::new();
         for &nth in places {

@@ -5,7 +5,7 @@ pub(crate) use urd_base::go::{GoDuration, quote};
 pub(crate) use urd_tools::flags::duration;
 pub(crate) use urd_tools::size::show_size;
 
-/// The bytes of a string in double quotes, as `strconv.Unquote` returns them.
+/// The bytes of a string in double quotes, as Go's `strconv.Unquote` returns them. `None` if the syntax is invalid.
 pub(crate) fn unquote(quoted: &[u8]) -> Option<Vec<u8>> {
     let inner = quoted.strip_prefix(b"\"")?.strip_suffix(b"\"")?;
     let mut bytes = Vec::with_capacity(inner.len());
@@ -21,7 +21,7 @@ pub(crate) fn unquote(quoted: &[u8]) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Decodes the escape that follows a backslash, and appends it to `bytes`. Returns the rest of `text`.
+/// Decodes the escape that follows a backslash, and appends it to `bytes`. Returns the rest of `text`, or `None` if invalid.
 fn unescape<'a>(text: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
     let (&letter, mut rest) = text.split_first()?;
     let plain = match letter {
@@ -50,7 +50,7 @@ fn unescape<'a>(text: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
     Some(rest)
 }
 
-/// Removes a number of exactly `digits` digits from the start of `text`.
+/// Removes exactly `digits` digits from the start of `text`, and returns their value. `None` if there are fewer.
 fn take_number(text: &mut &[u8], digits: usize, radix: u32) -> Option<u32> {
     let mut digits = text.split_off(..digits)?.iter();
     digits.try_fold(0, |number, &digit| Some(number * radix + char::from(digit).to_digit(radix)?))

@@ -72,7 +72,7 @@ fn variable_of(arg: &Arg) -> Option<String> {
     Some(format!("{PREFIX}{}", long.to_uppercase().replace('-', "_")))
 }
 
-/// Fails if a flag is given both on the command line and as a variable. Warns of unknown variables.
+/// Fails if a global flag is given both on the command line and as an `ETCDCTL_*` variable. Warns of unknown variables.
 pub(crate) fn check_environment(
     command: &Command,
     matches: &ArgMatches,
@@ -105,7 +105,7 @@ pub(crate) fn check_environment(
     Ok(())
 }
 
-/// Prints the help or version that clap reports as `error`. Returns a real parse error in etcdctl's form.
+/// Prints the help or version that clap reports as `error`. A real parse error becomes a failure with the exit code `code`.
 pub(crate) fn parse_failure(error: &clap::Error, code: u8) -> Result<(), Failure> {
     let text = error.render().to_string();
     match error.kind() {

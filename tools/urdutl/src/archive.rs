@@ -1,5 +1,4 @@
-//! `urdutl archive list` and `urdutl restore`: the revisions in a member's archive, and a data directory of any of
-//! them.
+//! `urdutl archive list` and `urdutl restore`: list the revisions in an archive, and create a data directory as of one.
 //!
 //! The member may continue to archive meanwhile: files with their final names are complete.
 

@@ -108,7 +108,7 @@ fn check_checkpoint(engine: Engine, out: &mut impl Write) -> Result<Store, Failu
     check_store(&store).map(|()| store)
 }
 
-/// Decodes every entry. Checks that terms never fall, and that log and checkpoint agree on the checkpoint's last term.
+/// Decodes every entry. Checks that terms never fall, and that the log agrees with `stamp`, the checkpoint's last index and term.
 fn check_entries(log: &Log, stamp: Stamp, faults: &mut Faults) -> Result<(), Failure> {
     let entries = log.entries();
     let mut last_term = 0;

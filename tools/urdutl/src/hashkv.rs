@@ -13,7 +13,7 @@ use crate::output::{self, Format, Row};
 
 /// Print HashKV of a backup, or the HashKV that a server would return after starting from a data directory
 ///
-/// With --data-dir, all durable entries of the log count as applied, which is right for the only member of a cluster.
+/// With --data-dir, the log is applied up to its commit index, or to its end if the member is the only voter.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// A backup, or member/snap/db of a stopped member

@@ -76,7 +76,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The new member, with its name and URLs from etcd unless flags set them.
+/// The new member's settings. Its name and URLs default to those of the etcd member with the id `own`, if that was the only one.
 fn target(args: &Args, own: u64, report: &Report) -> Result<Target, Failure> {
     let Args { name, initial_cluster, initial_advertise_peer_urls: urls, .. } = args;
     let members = &report.members;

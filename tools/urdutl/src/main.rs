@@ -1,10 +1,9 @@
 //! `urdutl`: reads a member's data directory that no server uses, and creates one from a backup. It has the commands and
 //! the grammar of etcdutl, and under that name also its exit codes.
 //!
-//! Each command has a file: [`status`], [`check`], [`defrag`], [`export`], [`hashkv`], [`import`], [`revert`], [`snapshot`],
-//! [`wal_dump`], [`tree_dump`], and two in [`archive`]. [`member`] and [`backup`] open the data, [`failure`] has the exit
-//! codes, [`show`] prints requests, [`output`] prints documents. Commands that create a directory get its flags from
-//! [`target`].
+//! Each command has a file with its name, such as [`status`] and [`wal_dump`]; `restore` and `archive list` are in [`archive`].
+//! [`member`] and [`backup`] open the data, [`failure`] has the exit codes, [`show`] prints requests, [`output`] prints
+//! documents. Commands that create a directory get its flags from [`target`].
 //!
 //! Only `defrag`, `downgrade` and `revert` change existing data. A directory is locked against a server while a command runs. A
 //! server ends when it reads a damaged page. This program must not, so it verifies all pages of a checkpoint before it reads one.
@@ -81,7 +80,7 @@ enum Command {
     #[command(subcommand)]
     Snapshot(snapshot::Command),
     Restore(archive::RestoreArgs),
-    /// List the content of a member's archive
+    /// List, print and verify the content of an archive
     #[command(subcommand)]
     Archive(archive::Command),
     /// Print the write-ahead log

@@ -59,7 +59,7 @@ impl Member {
         Member { data_dir, path, log_dir, tree_dir }
     }
 
-    /// The member's identity, if it was ever started.
+    /// The ids of the member and its cluster, from `identity.json`. `None` if that file does not exist.
     pub(crate) fn identity(&self) -> Result<Option<StoredIdentity>, Failure> {
         Ok(self.data_dir.stored_identity()?)
     }
@@ -137,8 +137,7 @@ pub(crate) fn check_store(store: &Store) -> Result<(), Failure> {
     Err(Failure::Damaged(faults.iter().map(ToString::to_string).collect()))
 }
 
-/// Applies the durable part of the log to `store`, as the member would. The checksums of the store's files must have been
-/// verified.
+/// Applies the log's committed entries to `store`. The checksums of the store's files must have been verified.
 pub(crate) fn replay(
     identity: Option<&StoredIdentity>,
     log: &Log,

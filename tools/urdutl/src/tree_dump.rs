@@ -23,7 +23,7 @@ pub(crate) struct Args {
     /// Print only the keys, each once, also deleted ones
     #[arg(long)]
     keys_only: bool,
-    /// Apply the whole log first, in memory
+    /// Apply the log's committed entries first, in memory
     #[arg(long)]
     replay: bool,
 }

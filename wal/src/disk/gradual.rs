@@ -1,7 +1,7 @@
 //! Removes large files without stalling the log.
 //!
 //! A file system frees all blocks of a file in one call. If it also tells the device (`discard`), every other write waits for
-//! that: 40 ms for 64 MiB on a virtual disk. So the name goes at once, and a thread then shortens the file in steps.
+//! that: 40 ms for 64 MiB on a virtual disk. So the file is unlinked at once, and a thread then truncates it in steps.
 //!
 //! A reader of a mapping gets SIGBUS where the file has been cut. So a reader calls [`protect`] before it maps such a file.
 

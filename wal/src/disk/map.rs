@@ -3,7 +3,7 @@
 //! A mapping can deliver a signal where a read would return an error. So the pages are brought in
 //! when the mapping is made, by a call that reports an unreadable sector as an error
 //! (`MADV_POPULATE_READ`, Linux 5.14). On an older kernel an unreadable sector ends the process
-//! with SIGBUS: loud, though without a name.
+//! with SIGBUS, which does not name the file.
 
 use std::fs::File;
 use std::io;

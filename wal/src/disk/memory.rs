@@ -127,11 +127,11 @@ struct Change {
     inode: Inode,
     /// The old name of a removed or renamed file. `None` if the file was created.
     from: Option<String>,
-    /// The name that the file gets, when it is created or renamed.
+    /// The new name of a created or renamed file. `None` if the file was removed.
     to: Option<String>,
 }
 
-/// Simulated latency: the most times that the future of a write or flush is polled before it is ready.
+/// Simulated latency: the most times that the future of a write or flush returns `Pending` before it is ready.
 #[derive(Clone, Copy, Default)]
 struct Latency {
     write: u32,
@@ -175,8 +175,8 @@ impl MemoryDisk {
         self.state.borrow().operations
     }
 
-    /// Cuts the power when operation `number` (from 0) has begun: neither it nor any later one
-    /// completes.
+    /// Cuts the power during the disk's operation `number`, so that neither it nor any later one completes. Writes, syncs and
+    /// directory changes are counted from 0.
     pub fn crash_at(&self, number: u64) {
         self.state.borrow_mut().crash_at = Some(number);
     }
@@ -196,15 +196,14 @@ impl MemoryDisk {
         self.state.borrow_mut().capacity = bytes;
     }
 
-    /// Lets each write take up to `polls` polls, drawn from `seed`, so that later ones complete
-    /// before earlier ones.
+    /// Delays each write by up to `polls` polls of its future, drawn from `seed`, so that writes may complete out of order.
     pub fn set_latency(&self, polls: u32, seed: u64) {
         let mut state = self.state.borrow_mut();
         state.latency.write = polls;
         state.random = Random::new(seed);
     }
 
-    /// Lets each flush take up to `polls` polls. Writes that complete meanwhile may miss the flush.
+    /// Delays each sync of a file by up to `polls` polls of its future. Writes that complete meanwhile are not made durable.
     pub fn set_flush_latency(&self, polls: u32) {
         self.state.borrow_mut().latency.flush = polls;
     }
@@ -345,7 +344,7 @@ impl State {
         State { block, capacity: u64::MAX, orphan_odds: 1, ..State::default() }
     }
 
-    /// How many polls the next flush takes.
+    /// Draws the simulated latency of a file's next sync: how often its future returns `Pending`.
     fn draw_flush(&mut self) -> u64 {
         match u64::from(self.latency.flush) {
             0 => 0,

@@ -6,11 +6,11 @@
 //!
 //! Recovery relies on what a power cut can do:
 //! - a write through a file from [`Disk::open`] is durable once it has returned, and only then;
-//!   before, any subset of its sectors may be;
+//!   until then, any subset of its sectors may be durable;
 //! - a write through a file from [`Disk::create`] or [`Disk::open_cached`], and its length, are
 //!   durable once a later [`File::sync`] has returned;
 //! - a name that was created, changed or removed is durable once a later [`Disk::sync_directory`]
-//!   has returned; before, any subset of the changes may be.
+//!   has returned; until then, any subset of the changes may be durable.
 
 pub mod gradual;
 mod map;

@@ -22,7 +22,7 @@ impl<D: Disk> Log<D> {
         Entries { disk: &self.disk, index: &self.index, segments, durable_end: self.durable_end() }
     }
 
-    /// Reads the durable entries in `lo..hi`, up to about `bytes_max`. It blocks the thread, as [`Entries::read`] does.
+    /// The index and payload of the durable entries in `lo..hi`, up to about `bytes_max`. Blocks the thread.
     pub fn read(
         &self,
         lo: u64,
@@ -44,9 +44,8 @@ impl<D: ReadDisk> Entries<'_, D> {
         self.index.last()
     }
 
-    /// The durable entries in `lo..hi`, at least one and not many more bytes than `bytes_max`. Blocks
-    /// the thread, so not for the path of a request. To stream a long log, continue after the last
-    /// entry returned.
+    /// The index and payload of the durable entries in `lo..hi`: at least one, up to about `bytes_max`. Blocks the thread, so do
+    /// not call it on the path of a request. To stream a long log, continue after the last entry returned.
     pub fn read(
         &self,
         lo: u64,

@@ -15,7 +15,7 @@ use crate::error::WriteError;
 pub(super) struct Space {
     /// Whether log writes that find the disk full wait for free space instead of failing.
     pub(super) is_awaited: Cell<bool>,
-    /// Writes that have found the disk full and are not complete.
+    /// Number of log writes that have found the disk full and are not complete.
     writes: Cell<usize>,
     /// The last error of the writes that wait for space.
     error: RefCell<String>,

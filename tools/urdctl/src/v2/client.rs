@@ -92,12 +92,12 @@ impl Client {
         if statuses.contains(&answer.status) { Ok(answer) } else { Err(refusal(&answer)) }
     }
 
-    /// Sends a request within the command's timeout.
+    /// Sends a request to the endpoints in order until one responds, within `--total-timeout`.
     pub(crate) fn send(&self, request: &HttpRequest) -> Result<Answer, Failure> {
         self.send_for(request, false)
     }
 
-    /// Sends a request. `waits`: the request waits for a change, and so has no timeout.
+    /// Sends a request. `waits`: the request is a watch, so only connecting has a timeout.
     pub(crate) fn send_for(&self, request: &HttpRequest, waits: bool) -> Result<Answer, Failure> {
         let mut request = request.clone();
         if let Some(authorization) = &self.authorization {
@@ -215,7 +215,7 @@ impl Member {
     }
 }
 
-/// A list of strings. Empty for any other JSON value.
+/// The strings of a JSON array. Empty for any other JSON value.
 pub(crate) fn strings(document: &Value) -> Vec<String> {
     let all = document.as_array().into_iter().flatten();
     all.filter_map(|text| text.as_str().map(str::to_owned)).collect()

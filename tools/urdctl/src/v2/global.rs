@@ -42,7 +42,7 @@ pub(crate) struct Global {
         value_name = "NAME"
     )]
     username: Secret,
-    /// Timeout for connecting to a member, and for its response
+    /// Timeout for connecting to a member
     #[arg(long, global = true, default_value = "2s", value_parser = go::duration, value_name = "TIME")]
     pub(super) timeout: Duration,
     /// Timeout of a command, except watches
@@ -129,7 +129,7 @@ impl Global {
     }
 }
 
-/// An error that etcdctl 3.4 prints without `Error:`, with exit code 1.
+/// Prints `text` on stderr without `Error:`, as etcdctl 3.4 does for some errors. Returns a silent failure with exit code 1.
 pub(super) fn plain_error(text: impl std::fmt::Display) -> Failure {
     eprintln!("{text}");
     Failure::silent(1)

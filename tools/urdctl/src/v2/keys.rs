@@ -200,7 +200,7 @@ pub(crate) fn update(global: &Global, args: &UpdateArgs) -> Result<(), Failure> 
     write(global, "PUT", key, &query, &body(Some(value), args.ttl))?.print(&global.output)
 }
 
-/// Creates or changes a directory. `exists` is `prevExist`: `Some(true)` only changes, `Some(false)` only creates.
+/// Sets a directory. `exists` is `prevExist`: `Some(true)` only changes, `Some(false)` only creates, `None` omits it.
 pub(crate) fn directory(
     global: &Global,
     args: &DirArgs,

@@ -170,7 +170,7 @@ pub(crate) fn health(global: &Global, args: &HealthArgs) -> Result<(), Failure> 
     }
 }
 
-/// Requests the health of a member at each of its URLs until one responds.
+/// Requests a member's health at each of its URLs until one responds, and prints it. An unreachable member is not healthy.
 fn is_healthy(client: &Client, member: &Member) -> Result<bool, Failure> {
     let id = &member.id;
     if member.client_urls.is_empty() {

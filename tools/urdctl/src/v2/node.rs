@@ -14,7 +14,7 @@ pub(crate) struct Response {
     pub node: Node,
     #[serde(rename = "prevNode")]
     pub previous: Option<Node>,
-    /// The store's index, from the response's headers.
+    /// The v2 store's index, from the header `X-Etcd-Index`. 0 if the header is missing.
     #[serde(skip)]
     pub index: u64,
 }

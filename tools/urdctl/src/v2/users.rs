@@ -66,7 +66,7 @@ pub(crate) fn auth(global: &Global, command: &AuthCommand) -> Result<(), Failure
     print(text)
 }
 
-/// Sends a request about users and roles. Its error is printed without `Error:`.
+/// Sends a request about users or roles. Returns the response's JSON, `Null` if empty. Prints an error without `Error:`.
 pub(crate) fn ask(
     client: &Client,
     method: &'static str,

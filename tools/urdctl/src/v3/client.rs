@@ -181,12 +181,12 @@ impl Client {
         })
     }
 
-    /// Makes the next call connect to the next of this client's configured endpoints.
+    /// Drops the connection, so that the next call connects to the next of this client's endpoints.
     pub(crate) fn disconnect(&self) {
         self.0.advance();
     }
 
-    /// The connected endpoint.
+    /// The connected endpoint. Without a connection, the endpoint that is tried first.
     pub(crate) fn endpoint(&self) -> String {
         self.0.target()
     }

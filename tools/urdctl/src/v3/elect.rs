@@ -20,7 +20,7 @@ use super::watching::Watching;
 use super::words::bytes_of;
 use crate::failure::Failure;
 
-/// Seconds after which another candidate wins if this client fails.
+/// TTL of the candidate's lease, in seconds. If urdctl crashes while it leads, another candidate wins after this time.
 const TTL: i64 = 60;
 
 /// Campaign in an election, or print its leader (-l)

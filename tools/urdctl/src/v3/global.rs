@@ -139,7 +139,7 @@ impl Global {
     }
 }
 
-/// The path that a flag names. Fails if the flag's value is empty.
+/// The path that a flag names, `None` if the flag is not given. Fails if the flag's value is empty.
 pub(crate) fn file(flag: &str, value: Option<&str>) -> Result<Option<PathBuf>, Failure> {
     match value {
         Some("") => {

@@ -18,7 +18,7 @@ use super::words::bytes_of;
 use crate::failure::Failure;
 use crate::go;
 
-/// `del` of a range waits for this time, so that the user can interrupt it.
+/// `del KEY RANGE_END` without `--range` waits this long before it deletes, so that the user can interrupt it.
 const DELETION_DELAY: Duration = Duration::from_secs(2);
 
 /// Get a key or a range of keys
@@ -176,7 +176,7 @@ pub(crate) async fn delete(global: &Global, args: DelArgs) -> Result<(), Failure
     printer.delete(&Client::new(global)?.call(&DELETE_RANGE, &request).await?)
 }
 
-/// The first key and the end of a range.
+/// A range of keys as in etcd's API: `end` is excluded. An empty `end` means only `key`, and `\0` all keys from `key` on.
 pub(super) struct Span {
     pub(super) key: Bytes,
     pub(super) end: Bytes,

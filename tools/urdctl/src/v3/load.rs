@@ -108,7 +108,7 @@ impl Load {
         }
     }
 
-    /// Time between two puts.
+    /// Time between two puts of all clients together. Zero without a rate limit.
     fn interval(&self) -> Duration {
         self.rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate)
     }

@@ -135,7 +135,7 @@ fn destination_tls(args: &MakeMirrorArgs) -> Result<ClientTls, Failure> {
 }
 
 impl Mirror {
-    /// Copies the current keys. Returns their revision.
+    /// Copies the source's current keys to the destination. Returns the source's revision at which they were read.
     async fn copy_all(&self) -> Result<i64, Failure> {
         let all = Span::of_prefix(self.prefix.clone()).range();
         let mut request = pb::RangeRequest { limit: PAGE_KEYS, ..all };

@@ -6,7 +6,7 @@ use urd_proto::{etcdserverpb as pb, urdpb};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// The gRPC method only reads, so a call is safe to retry.
+    /// The gRPC method only reads, or renews a lease, so a call is safe to retry.
     Read,
     /// The gRPC method changes the cluster, so a retried call may have a different result.
     Change,

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 
 /// Timeout of `migrate finish`, whose checks hash the data of both clusters.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long a member waits for an unreachable etcd. The time is added to `--command-timeout`.
+/// How long a member waits for an unreachable etcd. `migrate status`, `release` and `abort` add this to `--command-timeout`.
 const ETCD_WAIT: Duration = Duration::from_secs(4);
 /// Maximum number of lease ids that are printed in a line.
 const LEASES_SHOWN: usize = 10;

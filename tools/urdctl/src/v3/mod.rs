@@ -1,4 +1,4 @@
-//! The v3 command line: all commands of etcdctl 3.7, and `history`, `revert` and `migrate`.
+//! The v3 command line: all commands of etcdctl 3.7, and `history`, `revert`, `scrub` and `migrate`.
 //!
 //! Each command or group has a file with its arguments, calls and output. Errors have the words and exit codes of
 //! etcdctl. [`client`] is the connection, [`methods`] has the calls, [`mod@print`] the output formats, [`session`] a
@@ -58,8 +58,8 @@ use crate::output::print;
 
 /// A command-line client for etcd's v3 API, with etcdctl's commands and output.
 ///
-/// Exit codes are those of etcdctl: 0, success; 1, an error of urdctl or the server; 2, a lease or the cluster could not be
-/// reached; 3, invalid standard input; 4, invalid value of a flag; 5, interrupted; 128, wrong arguments.
+/// Exit codes are those of etcdctl: 0, success; 1, a general error, such as an unreachable cluster; 2, a login, or reading or
+/// renewing a lease, failed; 3, invalid standard input; 4, invalid value of a flag; 5, interrupted; 128, wrong arguments.
 #[derive(Debug, Parser)]
 #[command(name = "urdctl", disable_version_flag = true, infer_subcommands = true)]
 struct Cli {

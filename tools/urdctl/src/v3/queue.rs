@@ -1,5 +1,5 @@
 //! A queue of keys with a common prefix, one per session. The oldest key is first. etcd's clients lock and elect in the
-//! same way, so both can wait for each other.
+//! same way, so they and urdctl can share a lock or an election.
 
 use std::rc::Rc;
 

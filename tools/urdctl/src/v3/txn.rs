@@ -65,7 +65,7 @@ async fn operations() -> Result<Vec<pb::RequestOp>, Failure> {
     Ok(operations)
 }
 
-/// Reads lines up to an empty one.
+/// Reads one list of a transaction from standard input: the lines up to an empty one. Fails if the input ends first.
 fn section() -> Result<Vec<Vec<u8>>, Failure> {
     let mut lines = Vec::new();
     let mut input = std::io::stdin().lock();

@@ -78,14 +78,14 @@ pub(crate) fn compare(line: &[u8]) -> Result<pb::Compare, Failure> {
     })
 }
 
-/// Unquotes the string in double quotes at the start of `text`. Returns it and the rest of `text`.
+/// Unquotes the string in double quotes at the start of `text`. Returns it and the rest of `text`, or `None` if it is malformed.
 fn quoted(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let end = closing_quote(text)?;
     let (quoted, rest) = text.split_at(end + 1);
     Some((go::unquote(quoted)?, rest))
 }
 
-/// The index of the closing quote of a string at the start of `text`.
+/// The index of the closing quote of a string at the start of `text`. `None` if either double quote is missing.
 fn closing_quote(text: &[u8]) -> Option<usize> {
     let mut escaped = false;
     (text.first() == Some(&b'"')).then_some(())?;

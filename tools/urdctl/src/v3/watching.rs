@@ -34,7 +34,7 @@ pub(crate) struct Watching {
 pub(crate) struct Requests(Rc<RefCell<Option<mpsc::Sender<pb::WatchRequest>>>>);
 
 impl Requests {
-    /// Requests the progress of the watch, if it runs.
+    /// Sends a progress request on the watch's stream. Does nothing while no stream is open.
     pub(crate) fn progress(&self) {
         let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
         if let Some(sender) = self.0.borrow().as_ref() {
@@ -117,7 +117,7 @@ impl Watching {
         }
     }
 
-    /// Moves the start revision past a response, so that a resumed watch neither repeats nor misses events.
+    /// Moves the start revision past the events of `answer`, so that a resumed watch neither repeats nor misses events.
     fn advance_start_revision(&mut self, answer: &pb::WatchResponse) {
         let revision = answer.header.unwrap_or_default().revision;
         let last_event = answer.events.last().and_then(|event| event.kv.as_ref());

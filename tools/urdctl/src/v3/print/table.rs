@@ -42,7 +42,7 @@ impl Table {
     }
 }
 
-/// `true` or `false` as in etcdctl, with a remark for a learner that promotes itself.
+/// The cell "Is Learner": `true` or `false` as in etcdctl, with a remark for a learner that was added with `--auto-promote`.
 fn is_learner(member: &pb::Member) -> String {
     match member.urd_auto_promote {
         true => "true (auto-promote)".to_owned(),

@@ -1,6 +1,6 @@
 //! Compares the keys of an earlier revision with the newest ones.
 //!
-//! The plan has the values that it will put. So a compaction does no harm once it is read.
+//! The plan has the values that it will put. So a compaction does no harm once the plan is made.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
@@ -132,7 +132,7 @@ impl Pages {
         Self { next: Some(next), page: VecDeque::new() }
     }
 
-    /// The next key, which stays at the front of `page`. Requests the next page if necessary.
+    /// The next key, which stays at the front of `page`. Requests the next page if necessary. `None` at the end of the range.
     async fn peek(&mut self, client: &Client) -> Result<Option<&Bytes>, Failure> {
         if let Some(request) = self.next.take_if(|_| self.page.is_empty()) {
             let page = client.call(&RANGE, &request).await;

@@ -4,7 +4,7 @@ use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
 use crate::failure::Failure;
 
-/// The length of a snapshot without its trailing SHA-256 is a multiple of this.
+/// The length of a snapshot without its trailing SHA-256 is a multiple of this many bytes.
 const SECTOR_BYTES: u64 = 512;
 
 pub(super) struct Checker {

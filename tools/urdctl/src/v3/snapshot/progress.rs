@@ -23,7 +23,7 @@ impl Progress {
         Self { is_shown, begun: Instant::now(), shown: None, done: 0, all: 0 }
     }
 
-    /// Counts received bytes. The server reports how many remain.
+    /// Counts `bytes` as received, and redraws the bar if that is due. `remaining` is the number of bytes still to come.
     pub(super) fn add(&mut self, bytes: u64, remaining: u64) {
         self.done += bytes;
         self.all = self.done + remaining;
