@@ -43,14 +43,17 @@ pub(super) fn read_again(
         return Err(error);
     }
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    let parser = || serde_json::Deserializer::from_slice(json);
-    let read = DynamicMessage::deserialize_with_options(message.clone(), &mut parser(), &options);
-    let read = read.or_else(|error| {
-        let value = check_json_values(json).ok().map(|()| Value::deserialize(&mut parser()));
+    let parse = |json: &[u8]| {
+        let mut parser = serde_json::Deserializer::from_slice(json);
+        DynamicMessage::deserialize_with_options(message.clone(), &mut parser, &options)
+    };
+    let read = parse(json).or_else(|error| {
+        let mut parser = serde_json::Deserializer::from_slice(json);
+        let value = check_json_values(json).ok().map(|()| Value::deserialize(&mut parser));
         let Some(Ok(mut value)) = value else { return Err(error) };
         lenient::normalize(&message, &mut value);
         // If the normalized JSON is rejected too, report the error for the client's own text, which has a line and a column.
-        DynamicMessage::deserialize_with_options(message, value, &options).map_err(|_| error)
+        parse(value.to_string().as_bytes()).map_err(|_| error)
     });
     Ok(read?.encode_to_vec())
 }
