@@ -78,7 +78,7 @@ export function editor(container, kv, done, value = kv.value) {
       if (result.done) return done(result.revision);
       conflict(result.kv);
     } catch (error) {
-      outcome.replaceChildren(explain(error));
+      outcome.replaceChildren(explain(error, submit));
     } finally {
       save.disabled = false;
     }
@@ -151,7 +151,7 @@ export function creator(container, prefix, done) {
   const value = h("textarea", { class: "mono", rows: "8", spellcheck: "false" });
   const outcome = h("div");
   const submit = async (event) => {
-    event.preventDefault();
+    event?.preventDefault();
     try {
       const bytes = encode(key.value);
       const result = await change(bytes, 0, put(bytes, encode(value.value)));
@@ -160,7 +160,7 @@ export function creator(container, prefix, done) {
         message("warn", h("strong", {}, "This key exists already."), " Open it to change its value."),
       );
     } catch (error) {
-      outcome.replaceChildren(explain(error));
+      outcome.replaceChildren(explain(error, submit));
     }
   };
   container.replaceChildren(

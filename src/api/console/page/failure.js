@@ -11,6 +11,8 @@ export function loginForm(done) {
   const submit = h("button", { class: "primary" }, "Log in");
   const onsubmit = async (event) => {
     event.preventDefault();
+    // The login form may be inside an editor's form, which must not be submitted with it.
+    event.stopPropagation();
     submit.disabled = true;
     wrong.textContent = "";
     try {

@@ -85,15 +85,15 @@ export function openKey(container, key) {
   function showMissing() {
     shown = 0;
     facts.textContent = "";
-    const shown = h("div");
-    const search = () => shown.replaceChildren(history({ key, modified: 0 }));
+    const older = h("div");
+    const search = () => older.replaceChildren(history({ key, modified: 0 }));
     body.replaceChildren(
       message(
         "info",
         h("strong", {}, "This key does not exist."),
         h("div", {}, button("Look for older versions", search)),
       ),
-      shown,
+      older,
     );
   }
 

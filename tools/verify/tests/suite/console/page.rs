@@ -99,6 +99,10 @@ fn edit(browser: &Browser, endpoint: &str, page: &str) {
     browser.click("Show older versions");
     browser.click("Look for versions before that");
     browser.wait_for_text("version 3, 17 B");
+
+    browser.open(&format!("{page}#/key//app/missing"));
+    browser.wait_for_text("This key does not exist.");
+    browser.click("Look for older versions");
 }
 
 fn watch(browser: &Browser, endpoint: &str, page: &str) {
@@ -233,5 +237,15 @@ fn reader(browser: &Browser, endpoint: &str) {
     browser.wait_for_text("New key");
     browser.wait_for_text("Read only");
     browser.click("config");
-    browser.wait_for_text("Edit");
+    browser.click("Edit");
+    browser.fill("textarea", r#"{"level":"debugging"}"#);
+
+    // A new password ends her token. The edit is saved after her next login.
+    let request = json!({"name": "alice", "password": "other"});
+    call(endpoint, "auth/user/changepw", &token(endpoint, "root"), &request);
+    browser.click("Save");
+    browser.fill("[name=username]", "alice");
+    browser.fill("[name=password]", "other");
+    browser.press("Enter");
+    browser.wait_for_text("\"level\": \"debugging\"");
 }
