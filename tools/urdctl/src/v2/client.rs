@@ -104,7 +104,7 @@ impl Client {
             request.headers.push(("Authorization", authorization.reveal().to_owned()));
         }
         let mut reasons = Vec::new();
-        for endpoint in &self.endpoints {
+        for (position, endpoint) in self.endpoints.iter().enumerate() {
             let left = self.deadline.saturating_duration_since(Instant::now());
             if left.is_zero() && !waits {
                 reasons.push("the time is over (--total-timeout)".to_owned());
@@ -113,6 +113,9 @@ impl Client {
             if self.debug {
                 eprintln!("debug: {} {endpoint}{}", request.method, request.path);
             }
+            // A member that hangs must leave time to repeat a read at the next endpoint.
+            let is_repeatable = request.method == "GET" && position + 1 < self.endpoints.len();
+            let left = if is_repeatable { self.timeout.min(left) } else { left };
             let timeouts = Timeouts {
                 connect: if waits { self.timeout } else { self.timeout.min(left) },
                 response: if waits { Duration::MAX } else { left },

@@ -42,7 +42,7 @@ pub(crate) struct Global {
         value_name = "NAME"
     )]
     username: Secret,
-    /// Timeout for connecting to a member
+    /// Timeout for connecting to a member, and for its response to a read that another member can answer
     #[arg(long, global = true, default_value = "2s", value_parser = go::duration, value_name = "TIME")]
     pub(super) timeout: Duration,
     /// Timeout of a command, except watches

@@ -1,14 +1,18 @@
 //! A lease that is kept alive for the keys of `lock` and `elect`.
 
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use urd_proto::etcdserverpb as pb;
 
 use super::client::{Broken, Client};
 use super::methods::{LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REVOKE};
 use crate::failure::Failure;
+
+/// Pause after a failed renewal of the session's lease.
+const RETRY: Duration = Duration::from_millis(200);
 
 pub(crate) struct Session {
     client: Rc<Client>,
@@ -42,13 +46,24 @@ impl Session {
 async fn keep(client: Rc<Client>, lease: i64, ttl: Duration) {
     let mut renewed = Instant::now();
     loop {
-        tokio::time::sleep(ttl / 3).await;
+        sleep_until(renewed + ttl / 3).await;
+        match timeout_at(renewed + ttl, renew_with_retries(&client, lease, ttl)).await {
+            Ok(Some(asked)) => renewed = asked,
+            Ok(None) | Err(_) => return,
+        }
+    }
+}
+
+/// Repeats a lease's renewal until a member responds. Returns when the last attempt began, or `None` if the lease has expired.
+async fn renew_with_retries(client: &Client, lease: i64, ttl: Duration) -> Option<Instant> {
+    // A member that hangs must leave time to renew the lease at another endpoint.
+    let limit = if client.endpoints().len() > 1 { ttl / 3 } else { ttl };
+    loop {
         let asked = Instant::now();
-        match tokio::time::timeout(ttl, renew(&client, lease)).await {
-            Ok(Ok(response)) if response.ttl <= 0 => return,
-            Ok(Ok(_)) => renewed = asked,
-            _ if renewed.elapsed() >= ttl => return,
-            _ => {}
+        match timeout(limit, renew(client, lease)).await {
+            Ok(Ok(response)) => return (response.ttl > 0).then_some(asked),
+            Ok(Err(_)) => sleep(RETRY).await,
+            Err(_timed_out) => client.disconnect(),
         }
     }
 }
