@@ -117,7 +117,7 @@ impl Watching {
         }
     }
 
-    /// Moves the start revision past the events of `answer`, so that a resumed watch neither repeats nor misses events.
+    /// Moves the start revision past the events or progress in `answer`, so that a resumed watch continues right after them.
     fn advance_start_revision(&mut self, answer: &pb::WatchResponse) {
         let revision = answer.header.unwrap_or_default().revision;
         let last_event = answer.events.last().and_then(|event| event.kv.as_ref());
@@ -125,6 +125,8 @@ impl Watching {
             self.request.start_revision = kv.mod_revision + 1;
         } else if answer.created && self.request.start_revision == 0 {
             self.request.start_revision = revision + 1;
+        } else if is_progress(answer) {
+            self.request.start_revision = self.request.start_revision.max(revision + 1);
         }
     }
 
