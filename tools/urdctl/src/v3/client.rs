@@ -96,7 +96,7 @@ impl Client {
                 keepalive_interval: global.keepalive_time.max(KEEPALIVE_TIME_MIN),
                 keepalive_timeout: global.keepalive_timeout,
             },
-            command_timeout: global.command_timeout,
+            command_timeout: global.short_timeout(),
             request_bytes_max: or(global.max_request_bytes, REQUEST_BYTES_MAX),
             answer_bytes_max: or(global.max_recv_bytes, ANSWER_BYTES_MAX),
             debug: global.debug,

@@ -31,9 +31,9 @@ pub(crate) struct Global {
     /// Timeout for connecting to an endpoint
     #[arg(long, global = true, default_value = "2s", value_parser = go::duration, value_name = "TIME")]
     pub dial_timeout: Duration,
-    /// Timeout of a short-running command such as get or put, without the time to connect
-    #[arg(long, global = true, default_value = "5s", value_parser = go::duration, value_name = "TIME")]
-    pub command_timeout: Duration,
+    /// Timeout of a short-running command such as get or put, without the time to connect [default: 5s]
+    #[arg(long, global = true, value_parser = go::duration, value_name = "TIME")]
+    pub command_timeout: Option<Duration>,
     /// Interval of keepalive pings on a quiet connection; 10s at least
     #[arg(long, global = true, default_value = "2s", value_parser = go::duration, value_name = "TIME")]
     pub keepalive_time: Duration,
@@ -87,6 +87,11 @@ pub(crate) struct Global {
 }
 
 impl Global {
+    /// The timeout of a short-running command: `--command-timeout`, or etcdctl's default.
+    pub(crate) fn short_timeout(&self) -> Duration {
+        self.command_timeout.unwrap_or(Duration::from_secs(5))
+    }
+
     fn discovery(&self) -> Option<Discovery> {
         let domain = self.discovery_srv.clone().filter(|domain| !domain.is_empty())?;
         let name = self.discovery_srv_name.clone().unwrap_or_default();

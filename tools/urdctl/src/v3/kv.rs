@@ -126,7 +126,7 @@ pub(crate) async fn get(global: &Global, args: GetArgs) -> Result<(), Failure> {
     let request = args.request()?;
     let client = Client::new(global)?;
     let response = if stream {
-        read_stream(&client, request, global.command_timeout).await?
+        read_stream(&client, request, global.short_timeout()).await?
     } else {
         client.call(&RANGE, &request).await?
     };

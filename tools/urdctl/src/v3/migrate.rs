@@ -45,7 +45,7 @@ pub(crate) enum MigrateCommand {
 pub(crate) async fn run(global: &Global, command: MigrateCommand) -> Result<(), Failure> {
     let printer = global.printer()?;
     let client = Client::new(global)?;
-    let timeout = Some(global.command_timeout.saturating_add(ETCD_WAIT));
+    let timeout = Some(global.short_timeout().saturating_add(ETCD_WAIT));
     match command {
         MigrateCommand::Status => {
             let response =

@@ -9,7 +9,6 @@ mod progress;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::Subcommand;
 use urd_proto::etcdserverpb as pb;
@@ -22,8 +21,6 @@ use super::interrupts::Interrupts;
 use super::methods::SNAPSHOT;
 use crate::failure::Failure;
 use crate::output::print;
-
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
@@ -56,10 +53,8 @@ pub(crate) async fn run(global: &Global, command: SnapshotCommand) -> Result<(),
     let mut interrupts = Interrupts::new()?;
     // As in etcdctl, the default timeout does not apply: a snapshot takes longer than other commands.
     let saved = interrupts.unless(async {
-        if global.command_timeout == DEFAULT_TIMEOUT {
-            return save(&client, &part, path).await;
-        }
-        let saved = tokio::time::timeout(global.command_timeout, save(&client, &part, path)).await;
+        let Some(timeout) = global.command_timeout else { return save(&client, &part, path).await };
+        let saved = tokio::time::timeout(timeout, save(&client, &part, path)).await;
         saved.unwrap_or_else(|_| Err(Failure::error("context deadline exceeded")))
     });
     let saved = saved.await.unwrap_or_else(|| Err(Failure::error("interrupted")));
