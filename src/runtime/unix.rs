@@ -3,11 +3,11 @@
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::os::unix::net::UnixListener;
+use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FlockOperation, flock};
 use rustix::io::{Errno, ioctl_fionbio};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
 
@@ -49,15 +49,14 @@ fn device_and_inode(path: &Path) -> io::Result<(u64, u64)> {
 /// Listens on a unix socket. Replaces the file if the process that listened there has ended.
 ///
 /// # Errors
-/// `AddrInUse` if a process listens there or the directory is locked, `AlreadyExists` for a file of another type, I/O errors.
+/// `AddrInUse` if a process listens there or is binding beside it, `AlreadyExists` for a file of another type, I/O errors.
 pub fn bind_unix(path: &Path) -> io::Result<(OwnedFd, SocketFile)> {
-    // Lock the socket's directory, so that two processes that start at the same time cannot replace each other's socket.
+    // Two processes that start at the same time must not replace each other's socket. The lock for the socket's directory is an
+    // abstract socket, and not `flock`, because a member already holds that lock of its data directory.
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let directory = fs::File::open(directory.unwrap_or(Path::new(".")))?;
-    match flock(&directory, FlockOperation::NonBlockingLockExclusive) {
-        Err(Errno::WOULDBLOCK) => return Err(io::ErrorKind::AddrInUse.into()),
-        locked => locked?,
-    }
+    let directory = fs::metadata(directory.unwrap_or(Path::new(".")))?;
+    let name = format!("urd/bind/{}/{}", directory.dev(), directory.ino());
+    let _lock = UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)?;
     match fs::symlink_metadata(path) {
         Ok(file) if !file.file_type().is_socket() => {
             return Err(io::ErrorKind::AlreadyExists.into());

@@ -15,6 +15,10 @@ pub enum DataDirError {
         "data directory {0} is in use by another server: stop that one, or choose another --data-dir"
     )]
     InUse(PathBuf),
+    #[error(
+        "log directory {0} is in use by another server: stop that one, or choose another --wal-dir"
+    )]
+    LogInUse(PathBuf),
     #[error(transparent)]
     File(#[from] FileError),
     #[error("{path}: format {found}, this binary reads format {known}: {NEWER}")]

@@ -148,7 +148,7 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
 
 /// Opens and locks the data directory. Waits up to `LOCK_TIMEOUT` for the lock, since a killed process takes some time to end.
 fn lock(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
-    let mut waits = false;
+    let mut locked = None;
     let open = || {
         let mut data_dir = DataDir::open(&config.data_dir)?;
         config.wal_dir.iter().try_for_each(|log| data_dir.lock_directory(log))?;
@@ -156,7 +156,7 @@ fn lock(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
     };
     let opened = stop.retry(limits::LOCK_TIMEOUT, || match open() {
         Err(DataDirError::InUse(path)) => {
-            if !std::mem::replace(&mut waits, true) {
+            if locked.replace(path.clone()).is_none() {
                 tracing::info!(
                     ?path,
                     "another process has the data directory: waiting for its end"
@@ -166,7 +166,11 @@ fn lock(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
         }
         opened => Some(opened),
     })?;
-    Ok(opened.unwrap_or_else(|| Err(DataDirError::InUse(config.data_dir.clone())))?)
+    let in_use = || match locked {
+        Some(path) if path != config.data_dir => DataDirError::LogInUse(path),
+        _ => DataDirError::InUse(config.data_dir.clone()),
+    };
+    Ok(opened.ok_or_else(in_use)??)
 }
 
 /// Flushes the audit log and the tracer when it is dropped.
