@@ -281,7 +281,9 @@ impl Remote {
             if self.is_leaving.get() {
                 return Ok(());
             }
-            or(self.requests.wake.notified(), sleep(shared.options.ping_interval)).await;
+            if !self.requests.has_unsent() {
+                or(self.requests.wake.notified(), sleep(shared.options.ping_interval)).await;
+            }
         }
     }
 }

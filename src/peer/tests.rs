@@ -508,6 +508,30 @@ fn requests_get_responses() {
     });
 }
 
+#[test]
+fn a_burst_of_requests_does_not_wait_for_pings() {
+    run(async {
+        let member = |id| {
+            Member::new(Options {
+                ping_interval: 2 * PATIENCE,
+                silence_max: 4 * PATIENCE,
+                ..options(9, id)
+            })
+        };
+        let (one, two) = (member(1), member(2));
+        introduce(&one, &two, &[one.peer(1), two.peer(2)]);
+        let requests = [(); 4].map(|()| {
+            let (transport, body) = (Rc::clone(&one.transport), Bytes::from(vec![0; 300_000]));
+            runtime::spawn_local(async move {
+                transport.request(MemberId(2), ECHO, body, PATIENCE).await
+            })
+        });
+        for request in requests {
+            assert_eq!(request.await.unwrap().len(), 300_000);
+        }
+    });
+}
+
 /// Any process may connect and send requests.
 #[test]
 fn a_client_that_does_not_read_responses_is_not_read_from() {
