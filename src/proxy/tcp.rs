@@ -158,13 +158,13 @@ impl Members {
 
     /// The healthy members, or all if none is healthy, in the order in which a new connection tries them.
     fn in_turn(&self) -> Vec<Rc<Member>> {
-        let first = self.next.get() % self.all.len();
-        self.next.set(first + 1);
-        let (before, after) = self.all.split_at(first);
-        let order = after.iter().chain(before);
         let (skipped, healthy): (Vec<_>, Vec<_>) =
-            order.cloned().partition(|member| member.is_skipped.get());
-        if healthy.is_empty() { skipped } else { healthy }
+            self.all.iter().cloned().partition(|member| member.is_skipped.get());
+        let mut order = if healthy.is_empty() { skipped } else { healthy };
+        let first = self.next.get() % order.len();
+        self.next.set(first + 1);
+        order.rotate_left(first);
+        order
     }
 
     async fn forward(&self, mut client: TcpStream) {
@@ -229,6 +229,14 @@ mod tests {
         for wrong in ["a", "::1:1", "a:x", "[::1:1", ":1"] {
             assert!(parsed(wrong).is_err_and(|error| error.contains(wrong)), "{wrong}");
         }
+    }
+
+    #[test]
+    fn a_skipped_member_leaves_equal_shares() {
+        let endpoints = [1, 2, 3].map(|port| Endpoint { host: "a".into(), port });
+        let members = Members::new(endpoints.into(), Duration::ZERO);
+        members.all[0].is_skipped.set(true);
+        assert_eq!([(); 4].map(|()| members.in_turn()[0].endpoint.port), [2, 3, 2, 3]);
     }
 
     /// Responds to each connection with the request and `name`, after the client has closed its sending side.
