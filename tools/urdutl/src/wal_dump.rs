@@ -26,7 +26,9 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
-    let log = Member::open(&args.directories)?.log()?;
+    // `member` holds the lock that keeps servers out of the data directory until the dump ends.
+    let member = Member::open(&args.directories)?;
+    let log = member.log()?;
     match log.hard_state() {
         Some(bytes) => {
             let state = decode_hard_state(bytes).map_err(Failure::damaged)?;
