@@ -249,6 +249,7 @@ impl Load {
             self.record.borrow_mut().bytes_sent += transport.bytes_sent;
             self.record.borrow_mut().bytes_received += transport.bytes_received;
             drop(transport);
+            line.silent_since.set(None);
             match ended {
                 Ended::Over => return,
                 Ended::Drained | Ended::Expired => {}
