@@ -201,7 +201,7 @@ impl Signing {
         }
     }
 
-    /// The public key in the form that [`ParsedPublicKey`] reads.
+    /// The public key in the form that [`ParsedPublicKey`] reads. Empty for HMAC.
     fn public_key(&self) -> Vec<u8> {
         use aws_lc_rs::signature::KeyPair;
         match self {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 /// The user and the connection to which the fair scheduler charges a large read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Share {
-    /// The name of the etcd user who sent the request. `None` while authentication is disabled.
+    /// The name of the v3 user who sent the request. `None` without an authenticated user, for v2 reads, and for internal work.
     pub user: Option<Arc<str>>,
     /// The id of the client's connection, unique within its shard. 0 for work that has no connection.
     pub connection: u64,

@@ -25,7 +25,7 @@ const COMPRESSED: &str = ".gz";
 pub(super) const SHARED: u32 = 0o666;
 /// Mode of a new file that only its owner may read.
 pub(super) const PRIVATE: u32 = 0o600;
-/// The permissions of users outside the file's group.
+/// The permission bits for users who neither own a file nor are in its group.
 const OTHERS: u32 = 0o007;
 
 /// A log file that is reopened when it was moved, and optionally rotated.

@@ -52,14 +52,14 @@ impl Disk {
         let bytes = self.log_bytes.load(Relaxed);
         page.gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", bytes);
         let help = "Time from entries being durable in the logs of a quorum until readers see them. Writes do not wait for \
-                    checkpoints, which write the tree's file.";
+                    checkpoints.";
         page.durations(&self.commits, "etcd_disk_backend_commit_duration_seconds", help);
         let help =
-            "Durations of checkpoints of the tree. They are written slowly in the background.";
+            "Durations of checkpoints of the store. They are written slowly in the background.";
         page.durations(&self.checkpoints, "urd_disk_checkpoint_duration_seconds", help);
-        let help = "Time in which a checkpoint wrote and flushed its pages, without its pauses.";
+        let help = "Time in which a checkpoint was written and flushed.";
         page.durations(&self.checkpoint_writes, "etcd_snap_fsync_duration_seconds", help);
-        let help = "Durations of defragmentations of the tree's file.";
+        let help = "Durations of defragmentations of the store's files.";
         page.durations(&self.defragmentations, "etcd_disk_backend_defrag_duration_seconds", help);
         let under_way = self.defragmentations_under_way.load(Relaxed);
         let help = "Whether a defragmentation is in progress.";

@@ -171,7 +171,8 @@ impl Store {
 
     fn show_compactions(&self, page: &mut Page) {
         let name = "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds";
-        let help = "Pauses of all other work by slices of compactions.";
+        let help =
+            "Durations of the background jobs of compactions. Requests do not wait for them.";
         page.durations(&self.compaction_slices, name, help);
         let name = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds";
         page.durations(&self.compactions, name, "Durations of compactions.");

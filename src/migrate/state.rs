@@ -54,7 +54,7 @@ impl Drop for Waiting<'_> {
 pub struct Progress {
     /// The migration's phase. `None`: there is no migration, and the cluster accepts writes.
     pub phase: Option<Phase>,
-    /// The newest revision of this cluster.
+    /// The revision of this member's newest published view. It is updated only during a migration.
     pub revision: i64,
     /// During the switch from etcd to this cluster: whether the copied compactions, leases and users match etcd's.
     pub is_settled: bool,

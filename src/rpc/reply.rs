@@ -50,9 +50,10 @@ pub trait Respond {
             Err(status) => self.fail(status),
         }
     }
-    /// The user that makes the request. `None` while authentication is disabled, and for requests of the member itself.
+    /// The user that was authenticated when the call was admitted. `None` grants nothing: authentication is disabled, the request
+    /// is anonymous or internal, or its method checks credentials later or never.
     fn proven(&self) -> Option<&Proven>;
-    /// The authenticated user of the request. `None` while authentication is disabled, and for requests of the member itself.
+    /// The call's authenticated user, in the form in which the store checks permissions. `None` if no user was authenticated.
     fn caller(&self) -> Option<&Caller> {
         self.proven().map(|proven| &proven.caller)
     }

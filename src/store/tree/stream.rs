@@ -147,7 +147,7 @@ impl Header {
         }
         let format = u32_at(bytes, PAGE_FORMAT_AT);
         let format = Format::from_number(format)
-            .ok_or_else(|| Mismatch::new("pages of format 1 or 2", format))?;
+            .ok_or_else(|| Mismatch::new("pages of format 1, 2 or 3", format))?;
         let number = |at| u64_at(bytes, at);
         Ok(Header {
             format,
