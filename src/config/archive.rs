@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use urd_base::values;
+use urd_formats::archive::Source;
 use urd_formats::archive::bucket::{Address, Recipients};
 
 use super::failure::Failure;
@@ -58,7 +59,7 @@ pub(super) fn restore(
         _ if has_discovery => {
             Err("it needs --initial-cluster, and cannot be used with discovery".to_owned())
         }
-        _ if Address::is_url(text) => Address::parse(text).map(|it| it.to_string()),
+        _ if Source::is_url(text) => Address::parse(text).map(|it| it.to_string()),
         _ => Ok(text.to_owned()),
     })?;
     if place.is_none() {

@@ -3,9 +3,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use age::Identity;
-
-use super::bucket::{Address, Listing, read_identities};
+use super::bucket::{Address, Listing, PrivateKey, read_identities};
 use super::catalogue::{Catalogue, Piece};
 use super::file::Error;
 use super::input::Input;
@@ -20,14 +18,19 @@ pub struct Source {
 
 enum Backend {
     Directory(PathBuf, Catalogue),
-    Bucket(Box<Listing>, Vec<Box<dyn Identity + Send + Sync>>),
+    Bucket(Box<Listing>, Vec<PrivateKey>),
 }
 
 impl Source {
+    /// Whether `text` is meant as a URL, and not as a path.
+    pub fn is_url(text: &str) -> bool {
+        text.split_once("://").is_some_and(|(scheme, _)| !scheme.contains('/'))
+    }
+
     /// Opens the archive at `place`, a directory or a bucket's URL. `identity` is a file with the private keys to decrypt it.
     pub fn open(place: &Path, identity: Option<&Path>) -> Result<Self, Error> {
         let identities = identity.map(read_identities).transpose()?.unwrap_or_default();
-        if let Some(url) = place.to_str().filter(|text| Address::is_url(text)) {
+        if let Some(url) = place.to_str().filter(|text| Self::is_url(text)) {
             let invalid =
                 |reason| Error::io("use", Path::new("the URL"))(std::io::Error::other(reason));
             let listing = Listing::of(&Address::parse(url).map_err(invalid)?)?;

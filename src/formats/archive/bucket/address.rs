@@ -19,11 +19,6 @@ pub struct Address {
 }
 
 impl Address {
-    /// Whether `text` is meant as a URL, and not as a path.
-    pub fn is_url(text: &str) -> bool {
-        text.split_once("://").is_some_and(|(scheme, _)| !scheme.contains('/'))
-    }
-
     pub fn parse(text: &str) -> Result<Self, String> {
         let form = "write it like s3://bucket/prefix";
         let rest =

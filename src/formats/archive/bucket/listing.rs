@@ -12,6 +12,9 @@ use crate::archive::catalogue::{Catalogue, Piece};
 use crate::archive::file::Error;
 use crate::archive::input::Input;
 
+/// A key of `age` that decrypts archive objects.
+pub(in crate::archive) type PrivateKey = Box<dyn Identity + Send + Sync>;
+
 /// The end of an encrypted object's name.
 pub(super) const ENCRYPTED: &str = ".age";
 /// Objects are downloaded from the bucket in ranges of this size, one for each request.
@@ -62,7 +65,7 @@ impl Listing {
     pub(in crate::archive) fn open(
         &self,
         piece: &Piece,
-        identities: &[Box<dyn Identity + Send + Sync>],
+        identities: &[PrivateKey],
     ) -> Result<(std::path::PathBuf, Box<dyn Input>), Error> {
         let (name, bytes) = self.object(piece);
         let (url, is_encrypted) = (self.client.address.object(&name), name.ends_with(ENCRYPTED));
@@ -83,9 +86,7 @@ impl Listing {
 }
 
 /// Reads the private keys in a file that `age-keygen` has written.
-pub(in crate::archive) fn read_identities(
-    path: &Path,
-) -> Result<Vec<Box<dyn Identity + Send + Sync>>, Error> {
+pub(in crate::archive) fn read_identities(path: &Path) -> Result<Vec<PrivateKey>, Error> {
     let text = std::fs::read_to_string(path).map_err(Error::io("read", path))?;
     let lines: Vec<&str> = text.trim_start_matches('\u{feff}').lines().map(str::trim).collect();
     let file = IdentityFile::from_buffer(lines.join("\n").as_bytes()).ok();

@@ -11,16 +11,20 @@
 //! | `upload` | writes one object, in parts if it is long |
 //! | `backlog` | the entries that the bucket does not have yet |
 //! | `uploader` | decides what to upload, and removes old objects |
+//! | `settings` | the inputs of the uploader |
+//! | `absent` | takes the place of this module in a build without the feature `buckets` |
 
 mod address;
 mod backlog;
 mod client;
 mod listing;
+mod settings;
 mod upload;
 mod uploader;
 
 pub use self::address::Address;
-pub(super) use self::listing::{Listing, read_identities};
+pub(super) use self::listing::{Listing, PrivateKey, read_identities};
+pub(super) use self::settings::Seen;
+pub use self::settings::Settings;
 pub use self::upload::Recipients;
-pub use self::uploader::Settings;
-pub(super) use self::uploader::{Seen, Uploader};
+pub(super) use self::uploader::Uploader;

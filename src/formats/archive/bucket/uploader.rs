@@ -7,22 +7,20 @@
 //! which it has found an entry that it has applied. Otherwise it begins a new one, with a base.
 
 use std::fs;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use urd_base::ids::{ClusterId, Index, MemberId};
+use urd_base::ids::{Index, MemberId};
 use urd_base::limits::{
     ARCHIVE_BASE_LOG_BYTES, ARCHIVE_EXPIRY_INTERVAL, ARCHIVE_RETRY_MAX, ARCHIVE_RETRY_MIN,
 };
 use urd_engine::Export;
-use urd_store::View;
 
-use super::Address;
 use super::backlog::Backlog;
 use super::listing::Listing;
-use super::upload::{Recipients, Upload};
+use super::settings::{Seen, Settings};
+use super::upload::Upload;
 use crate::archive::catalogue::{Kind, Moment, Piece, Span};
 use crate::archive::file::{self, Error, Owner, Record, UNKNOWN};
 use crate::archive::queue::Needed;
@@ -43,36 +41,6 @@ const LOGS_MAX: usize = 10_000;
 const REMOVALS_MAX: usize = 32;
 /// Interval at which the whole bucket is listed again, to notice objects that another member has deleted.
 const LISTING_INTERVAL: Duration = Duration::from_secs(3600);
-
-#[derive(Clone, Debug)]
-pub struct Settings {
-    pub address: Address,
-    pub recipients: Recipients,
-    pub interval: Duration,
-    /// `--archive-retention`; zero keeps everything.
-    pub retention: Duration,
-    pub cluster: ClusterId,
-    /// Whether `--restore-from` names this bucket. The member may then upload even if another cluster id owns the bucket.
-    pub takes_over: bool,
-    /// A local file that names the last raft entry known to be in the bucket, so that uploads can continue after a restart.
-    pub progress: PathBuf,
-}
-
-impl Settings {
-    fn read_progress(&self) -> Option<(u64, Moment)> {
-        let piece = Piece::parse(fs::read_to_string(&self.progress).ok()?.trim_end())?;
-        Some((piece.timeline, piece.end))
-    }
-}
-
-/// The member's state for one step of the uploader. Take `view` before emptying the archive's queue, so that the uploader gets
-/// all entries applied in `view`, except those that the full queue dropped.
-pub(in crate::archive) struct Seen {
-    pub(in crate::archive) view: View,
-    /// Whether the member leads, and has applied all entries of earlier leaders.
-    pub(in crate::archive) leads: bool,
-    pub(in crate::archive) time: Time,
-}
 
 pub(in crate::archive) struct Uploader {
     settings: Settings,

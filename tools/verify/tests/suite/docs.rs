@@ -12,7 +12,7 @@
 //! | `<!-- background -->` | does not wait for the block's end |
 //! | `<!-- not run: REASON -->` | does not run the block |
 //!
-//! Nothing is built: `cargo run --profile quick` starts the `urd` that was built with this test.
+//! Nothing is built: `cargo run --profile quick --no-default-features` starts the `urd` that was built with this test.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -33,7 +33,7 @@ for folder in /var/lib /var/log; do mkdir -p .$folder && mount --bind .$folder $
 mkdir target && ln -s "$programs" target/release
 cargo() {
     case "$*" in
-    "run --profile quick") urd ;;
+    "run --profile quick --no-default-features") urd ;;
     "build --release --workspace --bins") ;;
     "build --release -p "*) [ -x "$programs/$4" ] ;;
     *) echo "this test has no substitute for: cargo $*"; return 1 ;;

@@ -1,0 +1,88 @@
+//! The module `bucket` of a build without the feature `buckets`. It refuses all URLs and keys, so nothing else in it can run.
+
+mod settings;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fmt, io};
+
+pub(super) use self::settings::Seen;
+pub use self::settings::Settings;
+use crate::archive::catalogue::{Catalogue, Piece};
+use crate::archive::file::{Error, Record};
+use crate::archive::input::Input;
+use crate::archive::queue::Needed;
+use crate::archive::status::Status;
+
+const ABSENT: &str =
+    "this binary has no support for buckets: build it without --no-default-features";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Address {}
+
+impl Address {
+    pub fn parse(_: &str) -> Result<Self, String> {
+        Err(ABSENT.to_owned())
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, _: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {}
+    }
+}
+
+/// The public keys of `--archive-recipient`, of which a build without buckets accepts none.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Recipients;
+
+impl Recipients {
+    pub fn parse(keys: &[String]) -> Result<Self, String> {
+        if keys.is_empty() { Ok(Self) } else { Err(ABSENT.to_owned()) }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        true
+    }
+}
+
+pub(super) enum PrivateKey {}
+
+pub(super) fn read_identities(path: &Path) -> Result<Vec<PrivateKey>, Error> {
+    Err(Error::io("use", path)(io::Error::other(ABSENT)))
+}
+
+pub(super) struct Listing {
+    address: Address,
+    pub(super) catalogue: Catalogue,
+}
+
+impl Listing {
+    pub(super) fn of(address: &Address) -> Result<Self, Error> {
+        match *address {}
+    }
+
+    pub(super) fn open(
+        &self,
+        _: &Piece,
+        _: &[PrivateKey],
+    ) -> Result<(PathBuf, Box<dyn Input>), Error> {
+        match self.address {}
+    }
+}
+
+pub(super) struct Uploader(Address);
+
+impl Uploader {
+    pub(super) fn new(settings: Settings, _: Arc<Status>, _: Needed) -> Self {
+        match settings.address {}
+    }
+
+    pub(super) fn announce_needs(settings: &Settings, _: &Needed) {
+        match settings.address {}
+    }
+
+    pub(super) fn step(&mut self, _: &Seen, _: Vec<Record>, _: bool) -> bool {
+        match self.0 {}
+    }
+}
