@@ -48,6 +48,10 @@ pub(crate) async fn hold_first_place(
         Some(Err(failure)) => Err(failure),
         Some(Ok(own)) => hold(own, &mut session, &mut interrupts).await,
     };
+    // Report a lost lease at once. Requests to clean up could hang while another client already holds the lock.
+    if result.is_err() && session.is_lost() {
+        return result;
+    }
     let left = waiter.leave().await;
     session.end().await;
     result.and(left)

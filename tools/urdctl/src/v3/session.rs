@@ -34,6 +34,11 @@ impl Session {
         (&mut self.renewing).await.ok();
     }
 
+    /// Whether the session's lease has expired, or may have.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.renewing.is_finished()
+    }
+
     /// Ends the session: stops renewing its lease and revokes it, which deletes the attached keys.
     pub(crate) async fn end(self) {
         self.renewing.abort();
