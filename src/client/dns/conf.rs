@@ -74,10 +74,10 @@ fn search_list<'a>(domains: impl Iterator<Item = &'a str>) -> Vec<Name<'static>>
     domains.filter_map(name).collect()
 }
 
-/// Parses a DNS name, which may end with a dot. `None` if it is too long, or has a label that is empty or too long.
+/// Parses a DNS name, which may end with a dot. `None` if it is too long or not ASCII, or a label is empty or too long.
 pub(super) fn name(text: &str) -> Option<Name<'static>> {
     let has_empty_label = text.split_terminator('.').any(str::is_empty) || text.is_empty();
-    Name::new(text).ok().filter(|_| !has_empty_label).map(Name::into_owned)
+    Name::new(text).ok().filter(|_| text.is_ascii() && !has_empty_label).map(Name::into_owned)
 }
 
 /// Applies one word of an `options` line of resolv.conf, such as `ndots:2`. Numbers are clamped as in resolv.conf(5).
@@ -110,7 +110,7 @@ mod tests {
     fn what_is_not_understood_is_skipped() {
         let text = "  # indented\r\nlookup file bind\nnameserver\nnameserver ns.test\nnameserver 10.0.0.1 # first\n\
                     \tnameserver ::1;second\nnameserver fe80::1%1\nnameserver 10.0.0.4\ndomain old.test\n\
-                    search a.test b..test c.test. # d.test\noptions ndots:x inet6 ndots:99 timeout:0 attempts:3 use-vc";
+                    search a.test b..test ü.test c.test. # d.test\noptions ndots:x inet6 ndots:99 timeout:0 attempts:3 use-vc";
         let conf = parse(text, "host.own.test");
         assert_eq!(servers(&conf), ["10.0.0.1:53", "[::1]:53", "[fe80::1%1]:53"]);
         assert_eq!(search(&conf), ["a.test", "c.test"]);

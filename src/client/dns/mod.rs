@@ -136,7 +136,7 @@ fn searched(name: &str, conf: &Conf) -> Vec<String> {
 
 async fn query(conf: &Conf, name: &str, is_encrypted: bool) -> Result<Vec<Ranked>, String> {
     let name = conf::name(name)
-        .ok_or("invalid DNS name: labels need 1 to 63 bytes, and names at most 253")?;
+        .ok_or("invalid DNS name: labels need 1 to 63 ASCII characters, and names at most 253")?;
     let response = exchange::query(conf, &name).await;
     let ranked = response.and_then(|it| Ok(read(&Packet::parse(&it)?, &name, is_encrypted)));
     ranked.map_err(|failure| failure.to_string())
@@ -157,7 +157,11 @@ fn read<'a>(response: &Packet<'a>, name: &Name<'a>, is_encrypted: bool) -> Vec<R
         RData::SRV(srv) if !srv.target.get_labels().is_empty() => Some(Ranked {
             priority: srv.priority,
             chance: fastrand::f64().powf(1.0 / f64::from(srv.weight).max(0.001)),
-            server: Server { is_encrypted, host: srv.target.to_string(), port: srv.port },
+            server: Server {
+                is_encrypted,
+                host: srv.target.to_string().escape_default().collect(),
+                port: srv.port,
+            },
         }),
         _ => None,
     });
@@ -195,7 +199,7 @@ mod tests {
             response.answers.push(record(owner, RData::CNAME(CNAME(name(target)))));
         }
         for (owner, priority, host) in
-            [("own", 2, "b.test"), ("own", 1, "a.test"), ("own", 0, "."), ("x", 0, "c.test")]
+            [("own", 2, "b\n.test"), ("own", 1, "a.test"), ("own", 0, "."), ("x", 0, "c.test")]
         {
             let srv = SRV { priority, weight: 5, port: 2380, target: name(host) };
             response.answers.push(record(owner, RData::SRV(srv)));
@@ -205,7 +209,7 @@ mod tests {
         let found: Vec<_> = read.iter().map(|it| (it.priority, it.server.to_string())).collect();
         assert_eq!(
             found,
-            [(2, "https://b.test:2380".to_owned()), (1, "https://a.test:2380".to_owned())]
+            [(2, "https://b\\n.test:2380".to_owned()), (1, "https://a.test:2380".to_owned())]
         );
         assert!(read.iter().all(|it| it.chance >= 0.0 && it.chance <= 1.0));
     }
