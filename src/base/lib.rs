@@ -3,6 +3,7 @@
 //! | modules | what they have |
 //! |---|---|
 //! | [`ids`], [`identity`] | types for revisions, indexes and ids; how the ids of a cluster and its members are computed |
+//! | [`history`] | origins, timelines and the ids of disks |
 //! | [`error`], [`limits`], [`version`] | errors of requests, bounds that users can meet, versions and their features |
 //! | [`url`], [`values`], [`go`], [`rfc3339`] | text as etcd and Go parse and print it |
 //! | [`source`], [`tls`] | the settings of a client and of TLS, as flags give them |
@@ -24,6 +25,7 @@ pub mod command_line;
 pub mod durations;
 pub mod error;
 pub mod go;
+pub mod history;
 pub mod identity;
 pub mod ids;
 pub mod limits;

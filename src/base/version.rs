@@ -24,6 +24,7 @@
 //! | 9 | superseded changes that a compaction has removed from one of their two tables only |
 //! | 10 | a limit on the keys that the compares of a transaction read; transactions of 50 levels or more; the mark of a guest in v2's writes; in a migration: changes in pieces, the mark of copied users, the hold on etcd's leases; the mark of entries from etcd's log |
 //! | 11 | snapshots that are files of the engine, and not a tree; the entry that ends a migration without its source |
+//! | 12 | the [history](crate::history) of the data and the disks of the members, in entries, the store and the handshake; a member that replaces another in one entry |
 //!
 //! # How to add a feature
 //!
@@ -63,10 +64,10 @@ pub const FIRST: Version = Version(2);
 
 /// The highest protocol version of the previous release; update it at each release. When the leader raises the cluster version,
 /// it assumes this version for a voter that has never started. That voter is refused if it then starts with an older release.
-pub const PREVIOUS_RELEASE: Version = Version(9);
+pub const PREVIOUS_RELEASE: Version = Version(11);
 
 /// The versions of the protocol between members that this release understands.
-pub const UNDERSTOOD: Range = Range { lowest: FIRST, highest: Version(11) };
+pub const UNDERSTOOD: Range = Range { lowest: FIRST, highest: Version(12) };
 
 /// A feature that needs a minimum protocol version; see "How to add a feature" in the module's documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,6 +102,8 @@ pub enum Feature {
     FileSnapshots,
     /// Support for the log entry that ends a migration without contacting the source cluster (`urd_store::mirror::Failover`).
     Failover,
+    /// Support for the entries and records with the [history](crate::history) and the disks, and for replacing a member in one entry.
+    Histories,
 }
 
 impl Feature {
@@ -122,6 +125,7 @@ impl Feature {
             Self::EntriesOfEtcd => Version(10),
             Self::FileSnapshots => Version(11),
             Self::Failover => Version(11),
+            Self::Histories => Version(12),
         }
     }
 }
@@ -201,6 +205,6 @@ mod tests {
         assert!(UNDERSTOOD.highest.has(Feature::CompressedValues));
         assert!(UNDERSTOOD.highest.has(Feature::FileSnapshots));
         assert!(!FIRST.has(Feature::ClusterVersion));
-        assert_eq!(UNDERSTOOD.to_string(), "versions 2 to 11");
+        assert_eq!(UNDERSTOOD.to_string(), "versions 2 to 12");
     }
 }

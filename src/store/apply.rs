@@ -235,6 +235,7 @@ impl Store {
             | Command::MemberUpdate(_)
             | Command::MemberPublish(_)
             | Command::ClusterVersion(_)
+            | Command::Identify(_)
             | Command::Downgrade(_) => self.change_members(command),
             Command::Auth(request) => self.change_auth(request).map(Response::Auth),
             Command::Put(_)

@@ -8,7 +8,7 @@
 //!                     12 member promote, 13 member update, 14 member publish, 15 v2 request, 16 v2 expiry,
 //!                     17 cluster version, 18 caller, 19 change of users and roles, 20 copy of another cluster,
 //!                     21 downgrade, 22 put with a compressed value, 23 transaction with compressed values,
-//!                     24 origin
+//!                     24 origin, 25 history and disks
 //!   length   4        little-endian
 //!   message  length   the client's protobuf bytes, or for 5, 7, 8, 10 and from 14 on those of a member
 //! ```
@@ -46,6 +46,7 @@ use urd_proto::txn;
 
 use super::auth::request::{AuthRequest, Envelope};
 use super::auth::state::Caller;
+use super::history::Identify;
 use super::v2::request::{Action as V2Action, Expiry as V2Expiry, V2Request};
 use super::value::Value;
 use super::{compressed, mirror};
@@ -83,6 +84,7 @@ pub enum Kind {
     Downgrade = 21,
     CompressedPut = 22,
     CompressedTxn = 23,
+    Identify = 25,
 }
 
 /// The type byte of an entry's record that names the user who sent the next request.
@@ -120,6 +122,7 @@ pub enum Command {
     CompressedPut(PutRequest),
     /// A transaction whose puts have [marked](super::compressed) values: the first byte says how a value is compressed.
     CompressedTxn(TxnRequest),
+    Identify(Identify),
 }
 
 /// Raises the cluster version to one that all members understand.
@@ -192,6 +195,12 @@ pub struct MemberAdd {
     /// Whether the added learner is promoted automatically once it has caught up. Needs `Feature::AutoPromotion`.
     #[prost(bool, tag = "5")]
     pub auto_promotes: bool,
+    /// The member that this entry removes, because the added learner takes its place; or 0. Needs `Feature::Histories`.
+    #[prost(uint64, tag = "6")]
+    pub replaces: u64,
+    /// The [disk](urd_base::history::DiskId) of the added member, or 0 if it is not known yet. Needs `Feature::Histories`.
+    #[prost(fixed64, tag = "7")]
+    pub disk: u64,
 }
 
 /// The remaining TTLs of leases, recorded for the next leader. A remaining TTL of 0 means the lease's full TTL.
@@ -239,6 +248,7 @@ impl Command {
             | Self::V2Expiry(_)
             | Self::ClusterVersion(_)
             | Self::Mirror(_)
+            | Self::Identify(_)
             | Self::Downgrade(_) => true,
         }
     }
@@ -317,6 +327,7 @@ impl Command {
             Kind::V2Expiry => Self::V2Expiry(V2Expiry::decode(message)?),
             Kind::ClusterVersion => Self::ClusterVersion(ClusterVersion::decode(message)?),
             Kind::Downgrade => Self::Downgrade(Downgrade::decode(message)?),
+            Kind::Identify => Self::Identify(Identify::decode(message)?),
             Kind::Auth => {
                 return Ok(Envelope::decode(message)?.request.map(Self::Auth));
             }
@@ -390,6 +401,7 @@ impl BatchBuilder {
             Command::ClusterVersion(message) => self.append_message(Kind::ClusterVersion, message),
             Command::Mirror(message) => self.append_message(Kind::Mirror, message),
             Command::Downgrade(message) => self.append_message(Kind::Downgrade, message),
+            Command::Identify(message) => self.append_message(Kind::Identify, message),
             Command::Auth(request) => {
                 self.append_head(Kind::Auth as u8, request.encoded_len());
                 request.encode(&mut self.bytes);

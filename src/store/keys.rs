@@ -19,6 +19,9 @@
 //! | `mirror` | `0B 00` | the hold on the leases of a finished migration |
 //! | `downgrade` | `0C` | the target of an enabled downgrade, such as `3.6.0` |
 //! | `compressed` | `0D` | nothing; it exists if there may be [compressed values](super::compressed) |
+//! | `history` | `0E` | the [history](urd_base::history) of the data |
+//! | `history` | `0E 00` | the [id of the raft log](urd_base::history::LogId) |
+//! | `disk` | `0F`, member (8) | the id of the member's disk (8, little-endian) |
 //! | `v2 expiring` | `10`, expiration (8), created index (8), node's name | nothing |
 //! | `v2 node` | `11`, node's name | [`v2::record`](super::v2) |
 //! | `v2 history` | `12`, index (8) | [`v2::history`](super::v2) |
@@ -45,6 +48,8 @@ const ROLE: u8 = 0x0A;
 const MIRROR: u8 = 0x0B;
 const DOWNGRADE: u8 = 0x0C;
 const COMPRESSED: u8 = 0x0D;
+const HISTORY: u8 = 0x0E;
+const DISK: u8 = 0x0F;
 pub(super) const V2_EXPIRING: u8 = 0x10;
 pub(super) const V2_NODE: u8 = 0x11;
 pub(super) const V2_HISTORY: u8 = 0x12;
@@ -67,6 +72,10 @@ pub(super) const MIRROR_KEY: &[u8] = &[MIRROR];
 pub(super) const HOLD_KEY: &[u8] = &[MIRROR, 0];
 pub(super) const DOWNGRADE_KEY: &[u8] = &[DOWNGRADE];
 pub(super) const COMPRESSED_KEY: &[u8] = &[COMPRESSED];
+pub(super) const HISTORY_KEY: &[u8] = &[HISTORY];
+/// `LOG_ID_KEY..DISKS_END` spans the id of the log and the table `disk`.
+pub(super) const LOG_ID_KEY: &[u8] = &[HISTORY, 0];
+pub(super) const DISKS_END: &[u8] = &[DISK + 1];
 pub(super) const V2_NUMBERS_KEY: &[u8] = &[V2_NUMBERS];
 
 /// The lower bound of the keys in all tables of v2.
@@ -98,6 +107,15 @@ pub(super) fn removed(id: MemberId) -> [u8; 9] {
 /// The member id in a `removed` key; `None` if the key is of another table.
 pub(super) fn removed_key(key: &[u8]) -> Option<MemberId> {
     number(REMOVED, key).map(MemberId)
+}
+
+pub(super) fn disk(id: MemberId) -> [u8; 9] {
+    numbered(DISK, id.0)
+}
+
+/// The member id in a `disk` key; `None` if the key is of another table.
+pub(super) fn disk_key(key: &[u8]) -> Option<MemberId> {
+    number(DISK, key).map(MemberId)
 }
 
 /// The key of record `number` in a table.
@@ -148,13 +166,14 @@ pub(super) fn is_auth(key: &[u8]) -> bool {
 /// Whether `key` is well-formed for its table. Checks `value` only for the cluster version. Not for the tables of auth and v2.
 pub(super) fn is_sound(key: &[u8], value: &[u8]) -> bool {
     match key.first() {
-        Some(&LEASE | &MEMBER | &REMOVED) => key.len() == LEASE_KEY_BYTES,
+        Some(&LEASE | &MEMBER | &REMOVED | &DISK) => key.len() == LEASE_KEY_BYTES,
         Some(&ATTACHED) => key.len() >= LEASE_KEY_BYTES,
         Some(&META) => key == META_KEY,
         Some(&VERSION) => key == VERSION_KEY && value.len() == 1,
         Some(&MIRROR) => matches!(key.len(), 1 | 5) || key == HOLD_KEY,
         Some(&DOWNGRADE) => key == DOWNGRADE_KEY,
         Some(&COMPRESSED) => key == COMPRESSED_KEY,
+        Some(&HISTORY) => key == HISTORY_KEY || key == LOG_ID_KEY,
         Some(&ALARM) => alarm_key(key).is_some(),
         _ => false,
     }

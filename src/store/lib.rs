@@ -38,6 +38,7 @@
 
 pub mod auth;
 pub mod command;
+pub mod history;
 pub mod lease;
 pub mod load;
 pub mod members;

@@ -17,11 +17,13 @@ use std::collections::BTreeSet;
 use prost::Message;
 pub use urd_proto::etcdserverpb::Member;
 
+use urd_base::history::{History, LogId};
 use urd_base::ids::{Index, MemberId, Term};
 use urd_base::version::{self, ETCD_CLUSTER_VERSION, UNDERSTOOD, Version};
 use urd_engine::{Engine, Reader};
 
 use super::fault::Fault;
+use super::history::Recorded;
 use super::keys;
 
 /// The raft index of a new cluster's initial state, which has the first members. The log continues after it.
@@ -33,6 +35,7 @@ pub struct Members {
     list: Vec<Member>,
     version: Version,
     downgrade: Option<String>,
+    recorded: Recorded,
 }
 
 impl Members {
@@ -55,7 +58,21 @@ impl Members {
             Some(target) => Some(String::from_utf8(target.to_vec()).ok()?),
             None => None,
         };
-        Some(Self { list: members, version, downgrade })
+        Some(Self { list: members, version, downgrade, recorded: Recorded::read(reader)? })
+    }
+
+    /// The history, the id of the log and the members' disks.
+    pub fn recorded(&self) -> &Recorded {
+        &self.recorded
+    }
+
+    /// The origin and the timeline of the data. `None` until a cluster of an earlier release has got them.
+    pub fn history(&self) -> Option<&History> {
+        self.recorded.history.as_ref()
+    }
+
+    pub fn log(&self) -> Option<LogId> {
+        self.recorded.log
     }
 
     /// The cluster version, which all members understand. It never falls.

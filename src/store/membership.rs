@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use urd_base::error::Rejected;
+use urd_base::history::DiskId;
 use urd_base::ids::{Index, MemberId, Term};
 use urd_base::version::{Feature, UNDERSTOOD, Version};
 use urd_engine::Engine;
@@ -12,6 +13,7 @@ use urd_proto::etcdserverpb::{
 };
 
 use super::command::{Command, Downgrade, MemberAdd};
+use super::history::write_disk;
 use super::keys;
 use super::members::{FIRST_INDEX, FIRST_TERM, Member, Members, is_removed, remove, write};
 use super::outcome::{Outcome, Response};
@@ -31,19 +33,25 @@ impl Change<'_> {
     }
 
     fn add(&mut self, request: &MemberAdd) -> Result<Member, Rejected> {
-        let MemberAdd { id, ref peer_urls, is_learner, learners_max, auto_promotes } = *request;
+        let MemberAdd { id, ref peer_urls, is_learner, learners_max, auto_promotes, .. } = *request;
         if id == 0 || is_removed(self.engine, MemberId(id)) {
             return Err(Rejected::MemberNotFound);
         }
         if self.members.get(MemberId(id)).is_some() {
             return Err(Rejected::MemberExists);
         }
-        if self.members.have_url(id, peer_urls) {
+        if self.members.have_url(request.replaces, peer_urls) {
             return Err(Rejected::PeerUrlExists);
         }
         let learners = self.members.iter().filter(|member| member.is_learner).count() as u64;
         if is_learner && learners >= learners_max {
             return Err(Rejected::TooManyLearners);
+        }
+        if request.replaces != 0 {
+            self.remove(request.replaces)?;
+        }
+        if let Some(disk) = DiskId::unless_zero(request.disk) {
+            write_disk(self.engine, MemberId(id), disk);
         }
         let member = Member {
             id,
@@ -144,6 +152,10 @@ impl Store {
                 change.raise_version(request.version());
                 Response::ClusterVersion
             }
+            Command::Identify(request) => {
+                request.apply(change.engine, before.recorded());
+                Response::ClusterVersion
+            }
             Command::Downgrade(request) => {
                 change.downgrade(request)?;
                 let header = crate::encoding::header(self.state.meta.revision);
@@ -165,7 +177,7 @@ impl Store {
         Ok(response)
     }
 
-    fn read_members(&mut self) {
+    pub(super) fn read_members(&mut self) {
         let members = Members::read(&self.engine).expect("invariant: they were written here");
         self.state.members = Arc::new(members);
     }
@@ -188,7 +200,8 @@ impl Store {
     }
 
     /// Replaces all members, and forgets the removed ones, to begin a new cluster with this store. Readers see the change at
-    /// once. Sets the highest cluster version of this release, which all new members must understand.
+    /// once. Sets the highest cluster version of this release, which all new members must understand. The data
+    /// [leave their timeline](Store::branch_off).
     pub fn begin_cluster(&mut self, members: &[Member]) {
         self.engine.remove_range(keys::MEMBERS_BEGIN, keys::MEMBERS_END);
         self.engine.insert(keys::VERSION_KEY, &[UNDERSTOOD.highest.0]);
@@ -197,8 +210,7 @@ impl Store {
             self.state.v2 = Numbers::of_cluster(members.len());
         }
         members.iter().for_each(|member| write(&mut self.engine, member));
-        self.read_members();
-        self.publish();
+        self.branch_off();
     }
 
     /// Sets up a store converted from etcd's files with etcd's members, to continue the raft log after `index` and `term`. The

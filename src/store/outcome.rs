@@ -39,7 +39,7 @@ pub enum Response {
     MemberUpdate(MemberUpdateResponse),
     /// A member's name and client URLs were stored. Only that member waits for this response.
     MemberPublish,
-    /// A raise of the cluster version was applied. No request waits for this response.
+    /// A raise of the cluster version, or a record of the history and the disks, was applied. No request waits for this response.
     ClusterVersion,
     Auth(auth::Response),
     V2(Box<v2::Outcome>),

@@ -136,6 +136,7 @@ impl Prefetch<'_> {
             | Command::MemberUpdate(_)
             | Command::MemberPublish(_)
             | Command::ClusterVersion(_)
+            | Command::Identify(_)
             | Command::Downgrade(_)
             | Command::Auth(_)
             // Migration steps need no prefetch: the leader awaits each one's outcome, so slow disk reads only slow the migration.

@@ -89,6 +89,7 @@ async fn add<N: Log>(node: &Rc<N>, request: &Request<Bytes>, admission: &Admissi
         is_learner: false,
         learners_max: node.state().limits.learners,
         auto_promotes: false,
+        ..MemberAdd::default()
     });
     let added = reconfigure(node, &change).await.map_err(|status| failure(&status, ""))?;
     let added = MemberAddResponse::decode(added).ok().and_then(|added| added.member);

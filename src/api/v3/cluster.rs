@@ -48,6 +48,7 @@ pub fn member_add<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) 
             is_learner: request.is_learner,
             learners_max: node.state().limits.learners,
             auto_promotes: request.urd_auto_promote,
+            ..MemberAdd::default()
         }))
     });
     if !matches!(&checked, Ok(Command::MemberAdd(add)) if add.auto_promotes) {

@@ -36,6 +36,7 @@ pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Option
         | Command::LeaseCheckpoints(_)
         | Command::MemberPublish(_)
         | Command::ClusterVersion(_)
+        | Command::Identify(_)
         | Command::Downgrade(_)
         | Command::Auth(AuthRequest::Authenticate(_)) => false,
         _ => true,

@@ -126,6 +126,7 @@ impl Rejoins {
                 is_learner: true,
                 learners_max: view.members().len() as u64,
                 auto_promotes: true,
+                ..MemberAdd::default()
             }))
             .await?;
         }

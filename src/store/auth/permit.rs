@@ -62,6 +62,7 @@ pub(crate) fn permit(
         | Command::V2(_)
         | Command::V2Expiry(_)
         | Command::Mirror(_)
+        | Command::Identify(_)
         | Command::ClusterVersion(_) => Ok(()),
     }
 }

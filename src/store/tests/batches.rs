@@ -37,6 +37,7 @@ fn commands() -> Vec<Command> {
             is_learner: true,
             learners_max: 1,
             auto_promotes: true,
+            ..MemberAdd::default()
         }),
         Command::MemberRemove(MemberRemoveRequest { id: 1 }),
         Command::MemberPromote(MemberPromoteRequest { id: 2 }),

@@ -270,8 +270,14 @@ fn a_member_publishes_its_name_and_changes_its_url() {
 fn a_learner_that_promotes_itself_is_marked() {
     let mut feed = feed();
     let peer_urls = vec![url(4)];
-    let add =
-        MemberAdd { id: 4, peer_urls, is_learner: true, learners_max: 1, auto_promotes: true };
+    let add = MemberAdd {
+        id: 4,
+        peer_urls,
+        is_learner: true,
+        learners_max: 1,
+        auto_promotes: true,
+        ..MemberAdd::default()
+    };
     ok(feed.apply(&Command::MemberAdd(add.clone())));
     ok(feed.apply(&publish(4, "d", "http://c:1")));
     ok(feed.apply(&update(4, url(9))));

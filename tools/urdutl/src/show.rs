@@ -64,6 +64,11 @@ pub(crate) fn command(request: &Command) -> String {
             format!("v2 expiry cutoff={} nodes_max={}", request.cutoff, request.nodes_max)
         }
         Command::ClusterVersion(request) => format!("cluster version {}", request.version()),
+        Command::Identify(request) => {
+            let history = request.next_history().map(|history| format!(" {history}"));
+            let disks = request.disks().map(|(member, disk)| format!(" disk {member}={disk}"));
+            format!("identify{}", history.into_iter().chain(disks).collect::<String>())
+        }
         Command::Downgrade(request) if request.target.is_empty() => "downgrade cancel".to_owned(),
         Command::Downgrade(request) => format!("downgrade to={:?}", request.target),
         Command::Auth(request) => auth(request),

@@ -146,6 +146,7 @@ impl Decoder {
                 is_learner,
                 learners_max: u64::MAX,
                 auto_promotes: false,
+                ..MemberAdd::default()
             }),
         };
         Ok(Effect { v2_changes, ..Effect::of(command) })

@@ -161,6 +161,7 @@ pub fn changes() -> Vec<Command> {
         is_learner: true,
         learners_max: 1,
         auto_promotes: true,
+        ..MemberAdd::default()
     };
     vec![
         Command::MemberAdd(add),

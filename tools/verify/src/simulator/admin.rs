@@ -119,6 +119,7 @@ impl Admin {
                 is_learner: rng.bool(),
                 learners_max: 1,
                 auto_promotes: may_promote && id.is_multiple_of(2),
+                ..MemberAdd::default()
             }));
         }
         // A lone member has no successor.

@@ -1,0 +1,256 @@
+//! Which data a cluster has: their origin, their timeline, and the disks of the members.
+//!
+//! The ids of etcd's API follow from flags, and indexes, terms and revisions are counted. So two different sets of data can agree
+//! in all of them. The numbers here are random, and are recorded:
+//!
+//! | number | is drawn when | is recorded in |
+//! |---|---|---|
+//! | [`Origin`] | a cluster is formed without data, or with data that have no origin | the store, so also in checkpoints, snapshots and archives |
+//! | [`Timeline`] | a cluster is formed; also after a restore, by `--force-new-cluster`, and when a standby takes over | the same |
+//! | [`DiskId`] | a data directory is first used | that directory, the directories of its peers, and the store |
+//!
+//! A [`History`] has these bytes, all little-endian:
+//!
+//! ```text
+//! origin 8 | timeline 8 | for each branch, the oldest first: parent 8 | index 8 | revision 8
+//! ```
+
+use std::fmt;
+use std::str::FromStr;
+
+use bytes::{Buf, BufMut};
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Index, Revision};
+
+/// Most branches that a history remembers. A further one drops the oldest.
+pub const BRANCHES_MAX: usize = 64;
+
+macro_rules! random_id {
+    ($(#[$doc:meta])* $name:ident) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        pub struct $name(pub u64);
+
+        impl $name {
+            /// Makes the id from a random number. It is never 0, which stands for "none" in formats.
+            #[must_use]
+            pub fn from_random(number: u64) -> Self {
+                Self(number.max(1))
+            }
+
+            /// Reads the id from a format in which 0 stands for "none".
+            #[must_use]
+            pub fn unless_zero(number: u64) -> Option<Self> {
+                (number != 0).then_some(Self(number))
+            }
+        }
+
+        /// Writes 16 hexadecimal digits.
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                write!(f, "{:016x}", self.0)
+            }
+        }
+
+        impl FromStr for $name {
+            type Err = std::num::ParseIntError;
+
+            fn from_str(text: &str) -> Result<Self, Self::Err> {
+                u64::from_str_radix(text, 16).map(Self)
+            }
+        }
+    };
+}
+
+random_id! {
+    /// Names a cluster's data from their beginning. All copies and restores of the data keep it.
+    Origin
+}
+random_id! {
+    /// Names one line of entries. Within a timeline, an index has only one committed entry.
+    Timeline
+}
+random_id! {
+    /// Names a data directory. A copy of the directory has the same id.
+    DiskId
+}
+
+impl Timeline {
+    /// The timeline of restored data until their members have formed a cluster, and have agreed on a random one.
+    pub const PENDING: Self = Self(0);
+}
+
+/// The place at which a timeline left its parent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Branch {
+    pub parent: Timeline,
+    /// The parent's last entry that the new timeline has too.
+    pub index: Index,
+    /// The parent's revision after that entry.
+    pub revision: Revision,
+}
+
+/// The origin and the timeline of a store's data, with the timelines that they descend from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct History {
+    pub origin: Origin,
+    pub timeline: Timeline,
+    /// The branches that led to `timeline`, the oldest first. At most [`BRANCHES_MAX`].
+    pub branches: Vec<Branch>,
+}
+
+impl History {
+    /// A history without a parent.
+    #[must_use]
+    pub fn new(origin: Origin, timeline: Timeline) -> Self {
+        Self { origin, timeline, branches: Vec::new() }
+    }
+
+    /// The history of `timeline`, which leaves this one after the entry `index`.
+    #[must_use]
+    pub fn branch(&self, timeline: Timeline, index: Index, revision: Revision) -> Self {
+        let dropped = (self.branches.len() + 1).saturating_sub(BRANCHES_MAX);
+        let mut branches: Vec<Branch> = self.branches.iter().skip(dropped).copied().collect();
+        branches.push(Branch { parent: self.timeline, index, revision });
+        Self { origin: self.origin, timeline, branches }
+    }
+
+    /// Where this timeline left its parent. `None` for the first timeline of an origin.
+    #[must_use]
+    pub fn parent(&self) -> Option<&Branch> {
+        self.branches.last()
+    }
+
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        bytes.put_u64_le(self.origin.0);
+        bytes.put_u64_le(self.timeline.0);
+        for branch in &self.branches {
+            bytes.put_u64_le(branch.parent.0);
+            bytes.put_u64_le(branch.index.0);
+            bytes.put_i64_le(branch.revision.0);
+        }
+        bytes
+    }
+
+    /// Decodes untrusted bytes. `None` if they are not exactly one history.
+    #[must_use]
+    pub fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let origin = Origin::unless_zero(bytes.try_get_u64_le().ok()?)?;
+        let timeline = Timeline(bytes.try_get_u64_le().ok()?);
+        let mut branches = Vec::new();
+        while bytes.has_remaining() && branches.len() < BRANCHES_MAX {
+            let parent = Timeline(bytes.try_get_u64_le().ok()?);
+            let index = Index(bytes.try_get_u64_le().ok()?);
+            let revision = Revision(bytes.try_get_i64_le().ok()?);
+            branches.push(Branch { parent, index, revision });
+        }
+        bytes.is_empty().then_some(Self { origin, timeline, branches })
+    }
+}
+
+/// Writes `origin 1f…, timeline 9c…`.
+impl fmt::Display for History {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "origin {}, timeline {}", self.origin, self.timeline)
+    }
+}
+
+/// Names a raft log by the first history that it had. Members exchange raft messages only within one log.
+///
+/// It differs from the store's history only after a timeline has begun with an entry, as when a standby takes over: a member that
+/// lacks that entry still has the same log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogId {
+    pub origin: Origin,
+    pub timeline: Timeline,
+    /// The log is older than its id: an entry has given it one, after an upgrade or after the take-over of etcd's files. So a
+    /// member that lacks this entry knows no id.
+    pub is_late: bool,
+}
+
+impl LogId {
+    pub const BYTES: usize = 17;
+
+    /// Encodes the origin and the timeline with 8 bytes each, little-endian, and `is_late` with one.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(Self::BYTES);
+        bytes.put_u64_le(self.origin.0);
+        bytes.put_u64_le(self.timeline.0);
+        bytes.put_u8(self.is_late.into());
+        bytes
+    }
+
+    /// Decodes untrusted bytes. `None` if they are not exactly one id.
+    #[must_use]
+    pub fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let origin = Origin::unless_zero(bytes.try_get_u64_le().ok()?)?;
+        let timeline = Timeline::unless_zero(bytes.try_get_u64_le().ok()?)?;
+        let is_late = match bytes {
+            [0] => false,
+            [1] => true,
+            _ => return None,
+        };
+        Some(Self { origin, timeline, is_late })
+    }
+}
+
+/// Writes `origin 1f…, timeline 9c…`.
+impl fmt::Display for LogId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "origin {}, timeline {}", self.origin, self.timeline)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with_branches(count: u64) -> History {
+        let mut history = History::new(Origin(7), Timeline(1));
+        for number in 1..=count {
+            history = history.branch(Timeline(number + 1), Index(10 * number), Revision(3));
+        }
+        history
+    }
+
+    #[test]
+    fn a_timeline_names_its_parent_and_keeps_the_origin() {
+        let history = with_branches(2);
+        assert_eq!((history.origin, history.timeline), (Origin(7), Timeline(3)));
+        let parent = Branch { parent: Timeline(2), index: Index(20), revision: Revision(3) };
+        assert_eq!(history.parent(), Some(&parent));
+        assert_eq!(with_branches(0).parent(), None);
+    }
+
+    #[test]
+    fn the_oldest_branches_are_dropped() {
+        let history = with_branches(100);
+        assert_eq!(history.branches.len(), BRANCHES_MAX);
+        assert_eq!(history.parent().unwrap().parent, Timeline(100));
+    }
+
+    #[test]
+    fn only_a_whole_history_is_decoded() {
+        for count in [0, 1, 100] {
+            let history = with_branches(count);
+            let bytes = history.encode();
+            assert_eq!(History::decode(&bytes), Some(history));
+            assert_eq!(History::decode(&bytes[..bytes.len() - 1]), None);
+        }
+        let too_long = [with_branches(100).encode(), vec![1; 24]].concat();
+        assert_eq!(History::decode(&too_long), None);
+        assert_eq!(History::decode(&[0; 16]), None);
+    }
+
+    #[test]
+    fn only_a_whole_id_of_a_log_is_decoded() {
+        let id = LogId { origin: Origin(1), timeline: Timeline(2), is_late: true };
+        assert_eq!(LogId::decode(&id.encode()), Some(id));
+        assert_eq!(LogId::decode(&id.encode()[..16]), None);
+        assert_eq!(LogId::decode(&[0; LogId::BYTES]), None);
+    }
+}

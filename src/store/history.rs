@@ -1,0 +1,153 @@
+//! Records the [history](urd_base::history) of the store's data, the id of its raft log, and the disk of each member.
+//!
+//! | the cluster | gets them |
+//! |---|---|
+//! | is new, or restored | from its founders, before its first entry ([`Store::found`]) |
+//! | is forced from one member | at that start ([`Store::force_new_cluster`]) |
+//! | was formed by an earlier release, or by etcd | by an entry ([`Identify`]), once its version has `Feature::Histories` |
+//!
+//! A member's disk is recorded once, and stays recorded after the member's removal. So two members can see whether they have
+//! known different disks under one id.
+
+use std::collections::BTreeMap;
+
+use urd_base::history::{DiskId, History, LogId, Timeline};
+use urd_base::ids::MemberId;
+use urd_base::version::Feature;
+use urd_engine::{Engine, Reader};
+
+use super::keys;
+use super::store::Store;
+
+/// Records the disks of members, or begins a timeline. Needs `Feature::Histories`.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Identify {
+    /// The store's next [`History`], encoded. Empty if the history stays.
+    #[prost(bytes = "vec", tag = "1")]
+    history: Vec<u8>,
+    /// The timeline that `history` follows, or 0 if the store has none. If the store has another one, its history stays.
+    #[prost(fixed64, tag = "2")]
+    after: u64,
+    /// Disks by member. A member that has a recorded disk keeps it.
+    #[prost(btree_map = "fixed64, fixed64", tag = "3")]
+    disks: BTreeMap<u64, u64>,
+}
+
+impl Identify {
+    /// A request to replace the history `current` by `next`. It has no effect if the history has changed meanwhile.
+    #[must_use]
+    pub fn history(current: Option<&History>, next: &History) -> Self {
+        let after = current.map_or(0, |current| current.timeline.0);
+        Self { history: next.encode(), after, disks: BTreeMap::new() }
+    }
+
+    /// Adds the disks of members to the request.
+    #[must_use]
+    pub fn with_disks(mut self, disks: impl IntoIterator<Item = (MemberId, DiskId)>) -> Self {
+        self.disks.extend(disks.into_iter().map(|(member, disk)| (member.0, disk.0)));
+        self
+    }
+
+    /// The history that this request sets, if any.
+    #[must_use]
+    pub fn next_history(&self) -> Option<History> {
+        History::decode(&self.history).filter(|next| next.timeline != Timeline::PENDING)
+    }
+
+    pub fn disks(&self) -> impl Iterator<Item = (MemberId, DiskId)> {
+        let known =
+            |(member, disk): (&u64, &u64)| Some((MemberId(*member), DiskId::unless_zero(*disk)?));
+        self.disks.iter().filter_map(known)
+    }
+
+    pub(super) fn apply(&self, engine: &mut Engine, recorded: &Recorded) {
+        let current = recorded.history.as_ref().map_or(0, |history| history.timeline.0);
+        if let Some(next) = self.next_history()
+            && current == self.after
+        {
+            engine.insert(keys::HISTORY_KEY, &next.encode());
+            if recorded.log.is_none() {
+                let log = LogId { origin: next.origin, timeline: next.timeline, is_late: true };
+                engine.insert(keys::LOG_ID_KEY, &log.encode());
+            }
+        }
+        for (member, disk) in self.disks() {
+            if !recorded.disks.contains_key(&member) {
+                write_disk(engine, member, disk);
+            }
+        }
+    }
+}
+
+/// The history, the id of the log and the disks, as the store's tables have them.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Recorded {
+    /// `None` until a cluster of an earlier release has got its history, and for a backup that has none.
+    pub history: Option<History>,
+    /// `None` while there is no history, and for restored data until their cluster is formed.
+    pub log: Option<LogId>,
+    pub disks: BTreeMap<MemberId, DiskId>,
+}
+
+impl Recorded {
+    /// Reads the tables. `None` if a record is invalid.
+    pub(super) fn read(reader: &Reader) -> Option<Self> {
+        let mut recorded = Self::default();
+        if let Some(bytes) = reader.get(keys::HISTORY_KEY) {
+            recorded.history = Some(History::decode(bytes)?);
+        }
+        if let Some(bytes) = reader.get(keys::LOG_ID_KEY) {
+            recorded.log = Some(LogId::decode(bytes)?);
+        }
+        for (key, value) in reader.cursor_at(&keys::disk(MemberId(0))) {
+            let Some(member) = keys::disk_key(key) else { break };
+            let disk = DiskId::unless_zero(u64::from_le_bytes(value.try_into().ok()?))?;
+            recorded.disks.insert(member, disk);
+        }
+        Some(recorded)
+    }
+}
+
+pub(super) fn write_disk(engine: &mut Engine, member: MemberId, disk: DiskId) {
+    engine.insert(&keys::disk(member), &disk.0.to_le_bytes());
+}
+
+impl Store {
+    /// Gives data from a backup the history that the backup names.
+    pub fn restore_history(&mut self, history: &History) {
+        self.engine.insert(keys::HISTORY_KEY, &history.encode());
+        self.read_members();
+        self.publish();
+    }
+
+    /// Ends the timeline of restored data at their last entry, and forgets the log and the disks that they came from. The next
+    /// timeline is [pending](Timeline::PENDING) until [`Store::found`]. Later calls leave the branch where it is.
+    pub fn branch_off(&mut self) {
+        if let Some(history) = self.members().history()
+            && history.timeline != Timeline::PENDING
+        {
+            let pending = history.branch(Timeline::PENDING, self.applied(), self.revision());
+            self.engine.insert(keys::HISTORY_KEY, &pending.encode());
+        }
+        self.engine.remove_range(keys::LOG_ID_KEY, keys::DISKS_END);
+        self.read_members();
+        self.publish();
+    }
+
+    /// Gives the first state of a cluster what its founders have agreed on. No raft entry records this change: each founder makes
+    /// it. The cluster has at least the version of `Feature::Histories` from here on.
+    pub fn found(&mut self, log: LogId, disks: &BTreeMap<MemberId, DiskId>) {
+        assert!(self.members().log().is_none(), "invariant: a log is founded once");
+        let branches = self.members().history().map(|it| it.branches.clone()).unwrap_or_default();
+        let history = History { origin: log.origin, timeline: log.timeline, branches };
+        let version = self.members().version().max(Feature::Histories.needs());
+        self.engine.insert(keys::VERSION_KEY, &[version.0]);
+        self.engine.insert(keys::HISTORY_KEY, &history.encode());
+        self.engine.insert(keys::LOG_ID_KEY, &log.encode());
+        for (member, disk) in disks {
+            write_disk(&mut self.engine, *member, *disk);
+        }
+        self.read_members();
+        self.publish();
+    }
+}
