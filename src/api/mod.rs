@@ -8,6 +8,7 @@
 //! decides which APIs it serves.
 
 pub mod busiest;
+pub mod conflicts;
 mod console;
 pub mod http;
 pub mod limits;

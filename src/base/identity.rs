@@ -17,7 +17,7 @@ use sha1::{Digest, Sha1};
 use crate::ids::{ClusterId, MemberId};
 
 /// The ids of this member and its cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub member: MemberId,
     pub cluster: ClusterId,

@@ -41,6 +41,7 @@
 //! send heartbeats and write entries as usual, but publish no data, and skip the work on the store in step 7. While a snapshot
 //! is being installed, a pass does nothing.
 
+pub mod admission;
 mod applied;
 pub mod batches;
 mod change_check;
@@ -49,6 +50,7 @@ mod commit_notices;
 pub mod defragmentation;
 mod disk_space;
 mod failure;
+mod identify;
 pub mod lease_request;
 pub mod leases;
 mod lessor;
@@ -152,7 +154,7 @@ impl<W: World> Member<W> {
             proposals: Proposals::default(),
             leases: Leases::new(now),
             v2_expiry: V2Expiry::new(settings.v2_history),
-            membership: Membership::new(settings.upgrade_after),
+            membership: Membership::new(&settings),
             snapshots: Snapshots::default(),
             upkeep: Upkeep::new(disk, checkpoints, defragmentations),
             prefetch: Prefetch::default(),
@@ -250,6 +252,7 @@ impl<W: World> Member<W> {
         let Self { world, settings, driver, membership, upkeep, .. } = self;
         membership.end_overdue(now, world, settings);
         membership.raise_version(now, world, settings, driver);
+        membership.identifier.propose(world, driver);
         upkeep.space.retry_waiting_writes(now, driver.log());
         upkeep.space.leave_a_full_disk(world, driver);
         if let Some(batch) = upkeep.quota.check(now, world, settings, driver) {

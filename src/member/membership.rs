@@ -5,7 +5,7 @@
 //! transfers leadership first, and the changes that wait are then sent to the next leader.
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use slab::Slab;
@@ -15,6 +15,7 @@ use urd_wal::disk::Disk;
 
 use crate::change_check::check_change;
 use crate::disk_space::DiskSpace;
+use crate::identify::Identifier;
 use crate::peer_request::{ChangeResponse, PeerRequest, PeerResponse};
 use crate::priority::Priorities;
 use crate::promotion::Promotion;
@@ -41,6 +42,7 @@ pub(super) struct Membership {
     pub(super) transfers: Transfers,
     pub(super) promotion: Promotion,
     pub(super) priorities: Priorities,
+    pub(super) identifier: Identifier,
     /// Decides when the leader raises the cluster version.
     upgrade: Upgrade,
 }
@@ -63,8 +65,9 @@ impl Change {
 }
 
 impl Membership {
-    pub(super) fn new(upgrade_after: Duration) -> Self {
-        Self { upgrade: Upgrade::new(upgrade_after), ..Self::default() }
+    pub(super) fn new(settings: &Settings) -> Self {
+        let upgrade = Upgrade::new(settings.upgrade_after);
+        Self { upgrade, identifier: Identifier::new(settings.random), ..Self::default() }
     }
 
     pub(super) fn is_removed(&self) -> bool {

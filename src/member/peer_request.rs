@@ -15,8 +15,10 @@
 //! repair      see `repair::pieces`
 //! differs     request:   empty
 //!             response:  empty
-//! rejoin      request:   a `Member` with its name and its peer URLs
+//! rejoin      request:   `admission::rejoin::RejoinRequest`
 //!             response:  the list of members, as for `Kind::Members`
+//! admission   request:   `admission::Request` as JSON
+//!             response:  `admission::Response` as JSON | line feed | a running member's list of members, if it has one
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -45,12 +47,16 @@ pub enum Kind {
     Differs = 7,
     /// Asks the leader to replace a member that has lost its directory. A process that is not a member sends it.
     Rejoin = 8,
+    /// Asks a founder or a running member for its state. A process that is not a member sends it.
+    Admission = 9,
 }
 
 impl Kind {
     pub fn from_byte(byte: u8) -> Option<Self> {
-        use Kind::{ChangeMembers, Differs, Hash, Leases, Members, Rejoin, Repair, Report};
-        [Leases, ChangeMembers, Hash, Members, Report, Repair, Differs, Rejoin]
+        use Kind::{
+            Admission, ChangeMembers, Differs, Hash, Leases, Members, Rejoin, Repair, Report,
+        };
+        [Leases, ChangeMembers, Hash, Members, Report, Repair, Differs, Rejoin, Admission]
             .into_iter()
             .find(|kind| *kind as u8 == byte)
     }
@@ -91,7 +97,12 @@ impl PeerRequest {
             Kind::Leases => decode_leases(body).map(Self::Leases),
             Kind::ChangeMembers => Some(Self::ChangeMembers(body)),
             Kind::Repair => Wanted::decode(&body).map(|(from, wanted)| Self::Repair(from, wanted)),
-            Kind::Hash | Kind::Members | Kind::Report | Kind::Differs | Kind::Rejoin => None,
+            Kind::Hash
+            | Kind::Members
+            | Kind::Report
+            | Kind::Differs
+            | Kind::Rejoin
+            | Kind::Admission => None,
         }
     }
 }
@@ -111,7 +122,12 @@ impl PeerResponse {
             Kind::Leases => decode_lease_responses(body).map(Self::Leases),
             Kind::ChangeMembers => decode_change_response(&body).map(Self::ChangeMembers),
             Kind::Repair => Some(Self::Repair(Some(body).filter(|body| !body.is_empty()))),
-            Kind::Hash | Kind::Members | Kind::Report | Kind::Differs | Kind::Rejoin => None,
+            Kind::Hash
+            | Kind::Members
+            | Kind::Report
+            | Kind::Differs
+            | Kind::Rejoin
+            | Kind::Admission => None,
         }
     }
 }

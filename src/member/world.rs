@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft::eraftpb::Message;
 use urd_base::error::{Error, Unavailable};
+use urd_base::history::DiskId;
 use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::version::Version;
 use urd_engine::{Engine, Incoming};
@@ -249,6 +250,8 @@ pub trait World: 'static {
     fn respond_to_peer(&self, ticket: Ticket, response: PeerResponse);
     /// The connection to `member`, if there is one.
     fn connection(&self, member: MemberId) -> Option<Connection>;
+    /// The disk of `member`, if this member is that one or [has met it](crate::admission).
+    fn disk_of(&self, member: MemberId) -> Option<DiskId>;
     /// The members have changed: connects to new ones, and disconnects from removed ones.
     fn update_connections(&self, members: &Members, leads: bool);
     /// Refuses connections to members that do not understand this version.

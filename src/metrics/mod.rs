@@ -14,6 +14,7 @@ mod certificates;
 mod clients;
 mod disk;
 mod features;
+mod history;
 mod measurements;
 mod memory;
 mod migration;
@@ -40,6 +41,7 @@ use urd_formats::archive::Status;
 use urd_member::published::Published;
 
 use self::page::Page;
+use crate::api::conflicts::Conflicts;
 use crate::api::limits::Limits;
 use crate::api::scrubs::Scrubs;
 use crate::api::v2::Tally;
@@ -59,6 +61,7 @@ pub struct Metrics {
     pub peers: ArcSwap<Vec<PeerTraffic>>,
     reads: reads::Reads,
     pub scrubs: Arc<Scrubs>,
+    pub conflicts: Arc<Conflicts>,
     pub server: server::Server,
     snapshots: snapshots::Snapshots,
     stages: stages::Stages,
@@ -79,6 +82,7 @@ impl Metrics {
             peers: ArcSwap::default(),
             reads: reads::Reads::new(shards),
             scrubs: Arc::default(),
+            conflicts: Arc::default(),
             server: server::Server::default(),
             snapshots: snapshots::Snapshots::default(),
             stages: stages::Stages::default(),
@@ -104,6 +108,7 @@ impl Metrics {
         self.disk.show(&mut page, identity.member, published);
         self.snapshots.show(&mut page);
         scrubs::show(&mut page, &self.scrubs);
+        history::show(&mut page, &self.conflicts, published);
         archive::show(&mut page, &self.archive);
         observers::show(&mut page, &self.observers);
         self.store.show(&mut page, published);

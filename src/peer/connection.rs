@@ -51,6 +51,8 @@ pub(super) enum Broken {
     Malformed(#[from] Malformed),
     #[error("{0}")]
     Version(String),
+    #[error("the cluster has recorded another disk of this member")]
+    Disk,
 }
 
 impl Broken {

@@ -23,6 +23,8 @@ pub enum RefusalReason {
     Stopping,
     /// The first frame of the refused connection was damaged or invalid.
     Malformed,
+    /// The two members have different histories, or know different disks of a member.
+    History,
     /// The peer refused the connection for a reason that only a later release knows. `Refusal::text` explains it.
     Other,
 }

@@ -5,6 +5,7 @@ use prost::Enumeration;
 use thiserror::Error;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::version::{self, Range, Version};
+use urd_member::admission::Card;
 
 use super::error::{RefusalReason, RequestError};
 
@@ -34,6 +35,7 @@ pub(super) enum Kind {
     Outcome = 12,
     ChunkAck = 13,
     Resume = 14,
+    Card = 15,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -166,7 +168,12 @@ pub(super) fn welcome(body: &[u8]) -> Result<Range, Malformed> {
     }
 }
 
-const REASONS: [RefusalReason; 9] = [
+/// Reads the body of a CARD frame.
+pub(super) fn card(body: &[u8]) -> Result<Card, Malformed> {
+    Card::decode(body).ok_or(Malformed::Body("a card that is cut short or invalid"))
+}
+
+const REASONS: [RefusalReason; 10] = [
     RefusalReason::Version,
     RefusalReason::Cluster,
     RefusalReason::WrongMember,
@@ -176,6 +183,7 @@ const REASONS: [RefusalReason; 9] = [
     RefusalReason::Busy,
     RefusalReason::Stopping,
     RefusalReason::Malformed,
+    RefusalReason::History,
 ];
 
 /// Appends the body of a REFUSAL frame, which rejects a peer's connection: the code of `reason`, and `text`.

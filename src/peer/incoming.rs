@@ -10,6 +10,8 @@ use raft::eraftpb::MessageType;
 use tokio::sync::Notify;
 use urd_base::ids::MemberId;
 use urd_base::limits;
+use urd_base::version::Feature;
+use urd_member::admission::{Card, Mismatch};
 use urd_member::raft::message;
 use urd_runtime as runtime;
 
@@ -27,6 +29,11 @@ const PEER_HELLO_BYTES_MAX: usize = 4 * 1024;
 /// Most bytes in a frame's body on a peer's control connection, which carries the raft messages without entries.
 const PEER_CONTROL_BYTES_MAX: usize = 64 * 1024;
 
+const _: () = assert!(Card::BYTES_MAX <= limits::UNKNOWN_PEER_REQUEST_BYTES_MAX);
+
+/// The refusal to send to the dialling side.
+type Refused = (RefusalReason, String);
+
 /// Serves a connection to the peer port until it ends. If `objection` is set, refuses the handshake with that text.
 pub(super) async fn serve(
     shared: Rc<Shared>,
@@ -41,7 +48,7 @@ pub(super) async fn serve(
     let checked = match reader.hello(limits::PEER_HANDSHAKE_TIMEOUT).await {
         Ok(Some(hello)) => match objection {
             Some(text) => Err((RefusalReason::NotAllowed, text)),
-            None => shared.check_hello(&peers, &hello).map(|()| hello),
+            None => shared.admit(&peers, &hello, &mut reader, &writer).await.map(|()| hello),
         },
         Ok(None) => {
             tracing::debug!(address, "the first frame is not a hello");
@@ -98,18 +105,63 @@ impl Shared {
         }
     }
 
-    /// Checks whether to accept a connection. The error is the refusal to send to the dialling side.
-    fn check_hello(&self, peers: &Peers, hello: &Hello) -> Result<(), (RefusalReason, String)> {
-        let own = self.options.member;
+    /// Decides whether to accept a connection, and records the disk of an accepted member.
+    async fn admit(
+        &self,
+        peers: &Peers,
+        hello: &Hello,
+        reader: &mut Reader,
+        writer: &Writer,
+    ) -> Result<(), Refused> {
+        self.check_cluster(hello)?;
+        if hello.from == MemberId(0) {
+            return self.check_hello(peers, hello);
+        }
+        let has_card =
+            self.options.understood.highest.min(hello.understood.highest).has(Feature::Histories);
+        let shown =
+            if has_card { self.exchange_cards(reader, writer).await } else { Ok(Card::default()) };
+        let card = shown.map_err(|broken| (RefusalReason::Malformed, broken.to_string()))?;
+        let compared = self.compare(hello.from, &card);
+        // A member of another history must not be told that it was removed: it would end, and its data would seem worthless.
+        if !has_card || matches!(compared, Ok(()) | Err(Mismatch::Disk { .. })) {
+            self.check_hello(peers, hello)?;
+        }
+        compared.map_err(|mismatch| (RefusalReason::History, self.report(hello.from, mismatch)))?;
+        let Some(peer) = peers.get(hello.from) else { return Ok(()) };
+        peer.meet(self, &card).await.map_err(|text| (RefusalReason::Busy, text))
+    }
+
+    async fn exchange_cards(&self, reader: &mut Reader, writer: &Writer) -> Result<Card, Broken> {
+        let time = limits::PEER_HANDSHAKE_TIMEOUT;
+        writer.frame(Kind::Card, time, |out| out.extend(self.card())).await?;
+        reader.body_max = limits::UNKNOWN_PEER_REQUEST_BYTES_MAX;
+        match reader.frame_within(time).await? {
+            (Kind::Card, body) => Ok(frame::card(&body)?),
+            _ => Err(Broken::unexpected_frame()),
+        }
+    }
+
+    fn check_cluster(&self, hello: &Hello) -> Result<(), Refused> {
         if self.is_stopping.get() {
             return Err((RefusalReason::Stopping, "this member is stopping".to_owned()));
         }
         let is_member = hello.from != MemberId(0);
+        if is_member && self.options.member == MemberId(0) {
+            return Err((RefusalReason::Stopping, "this process is not a member yet".to_owned()));
+        }
         if is_member && hello.cluster != self.options.cluster {
             let (own, other) = (self.options.cluster, hello.cluster);
             let text = format!("this is a member of cluster {own}, not of {other}");
             return Err((RefusalReason::Cluster, text));
         }
+        Ok(())
+    }
+
+    /// Checks the ids and the versions of a process of this cluster, or of one that is not a member.
+    fn check_hello(&self, peers: &Peers, hello: &Hello) -> Result<(), Refused> {
+        let own = self.options.member;
+        let is_member = hello.from != MemberId(0);
         // Check the sender's removal before the addressee's id (`hello.to`). A removed member must learn of its removal even if
         // it meant to reach a former member that had this member's URL.
         if is_member && self.handler.was_removed(hello.from) {
@@ -147,7 +199,7 @@ impl Shared {
     }
 
     async fn refuse(&self, address: &str, writer: &Writer, reason: RefusalReason, text: &str) {
-        if self.logged.is_new(text) {
+        if reason != RefusalReason::Stopping && self.logged.is_new(text) {
             tracing::warn!(address, ?reason, "refused a connection: {text}");
         }
         let refusal = |out: &mut Vec<u8>| frame::put_refusal(out, reason, text);

@@ -8,8 +8,8 @@
 //! Messages are dropped when a queue is full or a connection ends: raft sends them again. A connection ends when the peer
 //! neither sends anything, pings included, nor reads anything for a while.
 //!
-//! A connection begins with the cluster and the members at both ends. Members of other clusters, unknown ones and removed
-//! ones are refused with a reason, which both sides log once. All that a peer sends is checked: its length before memory is
+//! A connection begins with the cluster and the members at both ends. Members of other clusters or histories, unknown ones
+//! and removed ones are refused with a reason, which both sides log once. All that a peer sends is checked: its length before memory is
 //! reserved for it, its checksum, and what raft-rs does not check itself. Peers may run other releases:
 //! `shared` decides which ones are accepted.
 //!
@@ -23,6 +23,7 @@ mod incoming;
 mod outgoing;
 pub mod probe;
 mod queue;
+mod records;
 mod refused;
 mod remote;
 mod shared;
@@ -36,6 +37,7 @@ mod transport;
 pub use self::address::{Address, Endpoint, Peer};
 pub use self::connection::{PROTOCOL, Stream, accept_tls};
 pub use self::error::{Refusal, RefusalReason, RequestError, SnapshotError};
+pub use self::records::{Anonymous, Records, Stored};
 pub use self::shared::{Handler, Options, ResponseFuture};
 pub use self::snapshot_reader::SnapshotReader;
 pub use self::transport::{Transport, request_once};

@@ -8,6 +8,7 @@ use protobuf::Message as _;
 use urd_base::limits;
 use urd_base::version::Range;
 use urd_client::tls::Identity;
+use urd_member::admission::Card;
 use urd_runtime::{self as runtime, sleep};
 
 use super::address::Address;
@@ -33,33 +34,58 @@ impl From<Broken> for Ended {
     }
 }
 
-/// Connects to `address` and sends `hello`. Also returns the versions that the peer understands, and its leader priority.
+/// The listening side's part of a handshake.
+pub(super) struct Greeting {
+    /// Empty if the peer runs an earlier release, or if the dialling side is not a member.
+    card: Card,
+    /// The versions that the peer understands, and its leader priority; or its refusal.
+    verdict: Result<(Range, u32), Refusal>,
+}
+
+/// Connects to `address` as a process that is not a member.
 pub(super) async fn dial(
     address: &Address,
     identity: Option<&Identity>,
     hello: Hello,
     time: Duration,
-) -> Result<(Reader, Writer, (Range, u32)), Ended> {
-    let failed = |broken: Broken| Ended::Broken(format!("{address}: {broken}"));
-    let stream = connect(address, identity, time).await.map_err(|error| failed(error.into()))?;
-    let (mut reader, writer) = halves(stream, limits::UNKNOWN_PEER_REQUEST_BYTES_MAX);
-    let mut out = Vec::new();
-    frame::put_hello(&mut out, &hello);
-    writer.write(&out, time).await.map_err(failed)?;
-    let (kind, body) = reader.frame_within(time).await.map_err(failed)?;
-    match kind {
-        Kind::Welcome => {
-            let understood = frame::welcome(&body).map_err(|malformed| failed(malformed.into()))?;
-            Ok((reader, writer, (understood, frame::priority(&body))))
+) -> Result<(Reader, Writer), Ended> {
+    let (reader, writer, greeting) = greet(address, identity, hello, &Vec::new, time).await?;
+    greeting.verdict.map_err(Ended::Refused)?;
+    Ok((reader, writer))
+}
+
+/// Connects to `address` and sends `hello`. Responds with `own_card` if the peer shows its card.
+async fn greet(
+    address: &Address,
+    identity: Option<&Identity>,
+    hello: Hello,
+    own_card: &dyn Fn() -> Vec<u8>,
+    time: Duration,
+) -> Result<(Reader, Writer, Greeting), Ended> {
+    let greeted = async {
+        let stream = connect(address, identity, time).await?;
+        let (mut reader, writer) = halves(stream, limits::UNKNOWN_PEER_REQUEST_BYTES_MAX);
+        let mut out = Vec::new();
+        frame::put_hello(&mut out, &hello);
+        writer.write(&out, time).await?;
+        let mut card = Card::default();
+        let mut frame = reader.frame_within(time).await?;
+        if let (Kind::Card, body) = &frame {
+            card = frame::card(body)?;
+            writer.frame(Kind::Card, time, |out| out.extend(own_card())).await?;
+            frame = reader.frame_within(time).await?;
         }
-        Kind::Refusal => {
-            let (reason, text) =
-                frame::refusal(&body).map_err(|malformed| failed(malformed.into()))?;
-            let address = address.to_string();
-            Err(Ended::Refused(Refusal { peer: hello.to, address, reason, text }))
-        }
-        _ => Err(failed(Broken::unexpected_frame())),
-    }
+        let verdict = match frame {
+            (Kind::Welcome, body) => Ok((frame::welcome(&body)?, frame::priority(&body))),
+            (Kind::Refusal, body) => {
+                let (reason, text) = frame::refusal(&body)?;
+                Err(Refusal { peer: hello.to, address: address.to_string(), reason, text })
+            }
+            _ => return Err(Broken::unexpected_frame()),
+        };
+        Ok((reader, writer, Greeting { card, verdict }))
+    };
+    greeted.await.map_err(|broken| Ended::Broken(format!("{address}: {broken}")))
 }
 
 impl Remote {
@@ -111,7 +137,7 @@ impl Remote {
         self.is_leaving.get() && self.queue(purpose).is_none_or(MessageQueue::is_idle)
     }
 
-    /// Dials one of the peer's addresses, and checks the peer's versions. `attempt` selects the address, round-robin.
+    /// Dials one of the peer's addresses, and checks the peer's versions and its card. `attempt` selects the address, round-robin.
     pub(super) async fn connect(
         &self,
         shared: &Shared,
@@ -123,11 +149,21 @@ impl Remote {
         let address =
             address.ok_or_else(|| Ended::Broken("the member has no address".to_owned()))?;
         let (hello, time) = (shared.hello(self.id, purpose), limits::PEER_HANDSHAKE_TIMEOUT);
-        let (reader, writer, (understood, priority)) =
-            dial(address, shared.options.identity.as_deref(), hello, time).await?;
+        let identity = shared.options.identity.as_deref();
+        let (reader, writer, Greeting { card, verdict }) =
+            greet(address, identity, hello, &|| shared.card(), time).await?;
+        let compared = shared.compare(self.id, &card);
+        let (understood, priority) = verdict.map_err(|refusal| {
+            if let (RefusalReason::History, Err(mismatch)) = (refusal.reason, compared) {
+                shared.report(self.id, mismatch);
+            }
+            Ended::Refused(refusal)
+        })?;
         self.priority.set(priority);
         self.understood.set(Some(understood));
         shared.check_versions(self.id, understood).map_err(Ended::Broken)?;
+        compared.map_err(|mismatch| Ended::Broken(shared.report(self.id, mismatch)))?;
+        self.meet(shared, &card).await.map_err(Ended::Broken)?;
         Ok((reader, writer))
     }
 
@@ -230,7 +266,7 @@ impl Remote {
         // The first ping is due at once, to show that the new connection works.
         let mut ping_at = Instant::now();
         loop {
-            self.check_version(shared)?;
+            self.check_handshake(shared)?;
             out.clear();
             while out.len() < PEER_GATHER_BYTES
                 && let Some(message) = queue.pop()

@@ -7,10 +7,12 @@ use std::time::Instant;
 
 use raft::eraftpb::{Message, MessageType};
 use tokio::sync::Notify;
+use urd_base::history::DiskId;
 use urd_base::ids::MemberId;
 use urd_base::random::SplitMix64;
 use urd_base::traffic::PeerTraffic;
 use urd_base::version::{Feature, Range};
+use urd_member::admission::Card;
 
 use super::address::Address;
 use super::connection::Broken;
@@ -18,6 +20,14 @@ use super::frame::Purpose;
 use super::queue::{MessageQueue, Requests};
 use super::refused::Logged;
 use super::shared::Shared;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ShownDisk {
+    None,
+    Accepted(DiskId),
+    /// The store has recorded another disk since the handshake.
+    Refuted,
+}
 
 pub(super) struct Remote {
     pub(super) id: MemberId,
@@ -35,6 +45,8 @@ pub(super) struct Remote {
     /// The protocol versions that the peer's release understands, from its last handshake. `None` before the first one.
     pub(super) understood: Cell<Option<Range>>,
     pub(super) priority: Cell<u32>,
+    /// The disk that the peer has shown in its last handshake.
+    pub(super) disk: Cell<ShownDisk>,
     /// The peer was removed. Its connections end when everything in the queues is written.
     pub(super) is_leaving: Cell<bool>,
     /// Wakes the peer's incoming connections, so that they end if the peer was removed or its release is too old.
@@ -57,6 +69,7 @@ impl Remote {
             incoming_since: Cell::new(None),
             understood: Cell::new(None),
             priority: Cell::new(0),
+            disk: Cell::new(ShownDisk::None),
             is_leaving: Cell::new(false),
             left: Notify::new(),
             logged: Logged::default(),
@@ -111,10 +124,10 @@ impl Remote {
         self.left.notify_waiters();
     }
 
-    /// Waits until the peer is removed (`Ok`), or its release is too old for the cluster version (`Err`).
+    /// Waits until the peer is removed (`Ok`), or its handshake no longer holds (`Err`).
     pub(super) async fn has_left(&self, shared: &Shared) -> Result<(), Broken> {
         while !self.is_leaving.get() {
-            self.check_version(shared)?;
+            self.check_handshake(shared)?;
             self.left.notified().await;
         }
         Ok(())
@@ -125,8 +138,20 @@ impl Remote {
         Some(self.outgoing_since.get()?.max(self.incoming_since.get()?))
     }
 
-    /// Fails if the peer's release is too old for the cluster version, or shares no protocol version with this member.
-    pub(super) fn check_version(&self, shared: &Shared) -> Result<(), Broken> {
+    /// Records the disk on the peer's card, which agrees with this member's. Nothing may be taken from the peer before this ends.
+    pub(super) async fn meet(&self, shared: &Shared, card: &Card) -> Result<(), String> {
+        let disk = card.disks.get(&self.id).copied();
+        self.disk.set(disk.map_or(ShownDisk::None, ShownDisk::Accepted));
+        let stored = Rc::clone(&shared.records).meet(self.id, card).await;
+        stored.map_err(|error| format!("cannot record the disk of member {}: {error}", self.id))
+    }
+
+    /// Fails if the last handshake no longer holds: the peer's release is too old for the cluster version, or its disk is not the
+    /// recorded one.
+    pub(super) fn check_handshake(&self, shared: &Shared) -> Result<(), Broken> {
+        if self.disk.get() == ShownDisk::Refuted {
+            return Err(Broken::Disk);
+        }
         let Some(understood) = self.understood.get() else { return Ok(()) };
         shared.check_versions(self.id, understood).map_err(Broken::Version)
     }

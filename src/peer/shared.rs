@@ -17,9 +17,11 @@ use urd_base::ids::{ClusterId, MemberId};
 use urd_base::limits;
 use urd_base::version::{self, Range, UNDERSTOOD, Version};
 use urd_client::tls::Identity;
+use urd_member::admission::{Card, Mismatch};
 
 use super::error::Refusal;
 use super::frame::{self, Hello, Kind, PRIORITY_DEFAULT, Purpose};
+use super::records::Records;
 use super::refused::Logged;
 use super::snapshot_reader::{Resumable, SnapshotReader};
 
@@ -30,6 +32,7 @@ const PEER_QUEUE_MESSAGES_MAX: usize = 4096;
 #[derive(Clone, Debug)]
 pub struct Options {
     pub cluster: ClusterId,
+    /// 0 in a process that is not a member yet. It refuses members, and serves requests of others like itself.
     pub member: MemberId,
     /// The cluster versions that this release understands: [`UNDERSTOOD`], except in tests.
     pub understood: Range,
@@ -103,6 +106,7 @@ pub trait Handler {
 pub(super) struct Shared {
     pub(super) options: Options,
     pub(super) handler: Rc<dyn Handler>,
+    pub(super) records: Rc<dyn Records>,
     /// The instant from which the timestamps in pings are counted.
     started: Instant,
     pub(super) is_stopping: Cell<bool>,
@@ -115,10 +119,15 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(options: Options, handler: Rc<dyn Handler>) -> Rc<Self> {
+    pub(super) fn new(
+        options: Options,
+        handler: Rc<dyn Handler>,
+        records: Rc<dyn Records>,
+    ) -> Rc<Self> {
         Rc::new(Self {
             options,
             handler,
+            records,
             started: Instant::now(),
             is_stopping: Cell::new(false),
             required: Cell::new(version::FIRST),
@@ -131,6 +140,33 @@ impl Shared {
     pub(super) fn hello(&self, to: MemberId, purpose: Purpose) -> Hello {
         let Options { cluster, member: from, understood, .. } = self.options;
         Hello { understood, cluster, from, to, purpose }
+    }
+
+    /// The body of this member's CARD frame.
+    pub(super) fn card(&self) -> Vec<u8> {
+        let mut body = Vec::new();
+        self.records.card().encode(self.options.member, &mut body);
+        body
+    }
+
+    /// Compares the card of `peer` with this member's.
+    pub(super) fn compare(&self, peer: MemberId, card: &Card) -> Result<(), Mismatch> {
+        self.records.card().check(self.options.member, peer, card)
+    }
+
+    /// Logs and reports that this member and `peer` must not exchange messages. Returns a short text for the refusal.
+    pub(super) fn report(&self, peer: MemberId, mismatch: Mismatch) -> String {
+        let explanation = mismatch.explain(self.options.member, peer);
+        if self.logged.is_new(&explanation) {
+            tracing::error!("{explanation}");
+        }
+        self.records.conflict(peer, &explanation);
+        match mismatch {
+            Mismatch::Disk { member, .. } => format!("member {member} is known with another disk"),
+            Mismatch::History { .. } | Mismatch::Split { .. } => {
+                "the members have different histories".to_owned()
+            }
+        }
     }
 
     pub(super) fn nanoseconds(&self) -> u64 {

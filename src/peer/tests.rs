@@ -118,7 +118,8 @@ impl Member {
     fn at(address: Address, listener: TcpListener, options: Options) -> Self {
         let identity = options.identity.clone().filter(|_| address.is_encrypted);
         let recorder: Rc<Recorder> = Rc::default();
-        let transport = Transport::start(options, Rc::new(Rc::clone(&recorder)));
+        let transport =
+            Transport::start(options, Rc::new(Rc::clone(&recorder)), Rc::new(super::Anonymous));
         let serving = Rc::clone(&transport);
         let _accepting = runtime::spawn_local(async move {
             while let Ok(accepted) = listener.accept().await {

@@ -1,5 +1,6 @@
 //! This member's connections with its peers, as the server uses them.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -7,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft::eraftpb::Message;
+use urd_base::history::DiskId;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::limits;
 use urd_base::traffic::PeerTraffic;
@@ -19,7 +21,8 @@ use super::connection::{Broken, Stream, within};
 use super::error::{RequestError, SnapshotError};
 use super::frame::{Hello, Kind, Numbered, Purpose};
 use super::outgoing::{Ended, dial};
-use super::remote::{Peers, Remote};
+use super::records::Records;
+use super::remote::{Peers, Remote, ShownDisk};
 use super::shared::{Handler, Options, Shared};
 use super::{incoming, refused, snapshot_sender};
 
@@ -34,8 +37,8 @@ pub struct Transport {
 
 impl Transport {
     /// Creates the transport without peers. [`Transport::set_peers`] adds them.
-    pub fn start(options: Options, handler: Rc<dyn Handler>) -> Rc<Self> {
-        Rc::new(Self { shared: Shared::new(options, handler), peers: Rc::default() })
+    pub fn start(options: Options, handler: Rc<dyn Handler>, records: Rc<dyn Records>) -> Rc<Self> {
+        Rc::new(Self { shared: Shared::new(options, handler, records), peers: Rc::default() })
     }
 
     /// Sets the list of peers, ignoring this member's own entry, and connects to new ones. A removed peer still gets its queued
@@ -146,6 +149,18 @@ impl Transport {
         }
     }
 
+    /// Ends the connections with peers that have shown another disk than the one in `recorded`.
+    pub fn require_disks(&self, recorded: &BTreeMap<MemberId, DiskId>) {
+        for peer in self.peers.0.borrow().values() {
+            if let ShownDisk::Accepted(shown) = peer.disk.get()
+                && recorded.get(&peer.id).is_some_and(|disk| *disk != shown)
+            {
+                peer.disk.set(ShownDisk::Refuted);
+                peer.wake_connections();
+            }
+        }
+    }
+
     /// The highest cluster version that `peer` supports. `None` if it is not connected.
     pub fn highest_version(&self, peer: MemberId) -> Option<Version> {
         let peer = self.peers.get(peer).filter(|peer| peer.connected_since().is_some())?;
@@ -215,7 +230,7 @@ pub async fn request_once(
         purpose: Purpose::Request,
     };
     let responded = async {
-        let (mut reader, writer, _) = dial(address, identity, hello, timeout).await?;
+        let (mut reader, writer) = dial(address, identity, hello, timeout).await?;
         let request = Numbered { number: 1, kind, body };
         writer.frame(Kind::Request, timeout, |out| request.encode(out)).await?;
         reader.body_max = limits::PEER_REQUEST_BYTES_MAX + Numbered::HEAD_BYTES;

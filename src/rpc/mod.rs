@@ -30,7 +30,7 @@ pub use call::{Call, Client, Credentials};
 pub use encoded::{Encoded, Frames};
 pub use method::Method;
 pub use reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond};
-pub use scope::Scope;
+pub use scope::{APART, Scope};
 pub use service::Service;
 pub use status::{Code, Status};
 

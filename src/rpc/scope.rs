@@ -1,6 +1,9 @@
 //! The services at a listening address. A member can have separate addresses, so that a firewall can restrict some of
 //! them.
 
+/// The error text for a client at an address of [`Scope::Apart`].
+pub const APART: &str = "this member is not ready: other members have different data, see its log";
+
 /// Which services a listening address offers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
@@ -14,6 +17,8 @@ pub enum Scope {
     Metrics,
     /// `--listen-peer-urls`: a few HTTP pages for scripts, beside the protocol between members.
     Peers,
+    /// An address for clients, while a member that is not ready refuses other members: the console, metrics and health checks.
+    Apart,
 }
 
 impl Scope {
@@ -29,7 +34,7 @@ impl Scope {
     /// The command-line flag that sets the listening addresses of this scope.
     pub fn flag(self) -> &'static str {
         match self {
-            Self::Clients | Self::Grpc => "--listen-client-urls",
+            Self::Clients | Self::Grpc | Self::Apart => "--listen-client-urls",
             Self::Http => "--listen-client-http-urls",
             Self::Metrics => "--listen-metrics-urls",
             Self::Peers => "--listen-peer-urls",

@@ -52,10 +52,15 @@ pub enum RunError {
     )]
     Join { cluster: String, reason: String },
     #[error(
-        "member {0} has already been bootstrapped (its data directory is gone: remove the member, add it again, and start it \
-         with --initial-cluster-state=existing; or give all members --auto-rejoin)"
+        "member {0} has already been bootstrapped (its data directory is gone, and with it its votes: remove the member, add it \
+         again, and start it with --initial-cluster-state=existing; or give all members --auto-rejoin)"
     )]
     AlreadyBootstrapped(MemberId),
+    #[error(
+        "the cluster runs, and this is not one of its members {cluster}: it was removed, or has joined under another id. Add it \
+         with `member add`, and start it with --initial-cluster-state=existing; or give all members --auto-rejoin"
+    )]
+    NotAMember { cluster: String },
     #[error(transparent)]
     Tokens(#[from] crate::auth::KeyError),
     #[error("{source} (for {purpose})")]

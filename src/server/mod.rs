@@ -13,7 +13,8 @@
 //! 3. The certificates (`certificates`), and the listeners for metrics, which answer probes from now on (`early_probes`).
 //!    Data of an etcd are converted then ([`takeover`]), damaged files are repaired (`repair`), or an archive is restored
 //!    (`restoring`).
-//! 4. The member's identity (`claim`). A first start asks the other members for it (`discovery`, `bootstrap`).
+//! 4. The member's identity (`claim`). A first start finds the other members (`discovery`), and founds or joins their
+//!    cluster ([`admission`]).
 //! 5. The other listeners (`listen`). After that a first start creates `member`, with the identity.
 //!
 //! Then the executors start. The log shard's (`log_executor`) opens the data (`open_data`). When this member knows
@@ -28,6 +29,7 @@
 //! 4. The log shard saves the remaining TTLs of leases, transfers leadership, and writes a checkpoint. When no request and no
 //!    write is left, it closes the log, and the process exits with 0.
 
+pub mod admission;
 pub mod data_dir;
 mod error;
 mod hashes;

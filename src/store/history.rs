@@ -11,13 +11,16 @@
 
 use std::collections::BTreeMap;
 
-use urd_base::history::{DiskId, History, LogId, Timeline};
+use crc32c::crc32c_append;
+use serde::{Deserialize, Serialize};
+use urd_base::history::{DiskId, History, LogId, Origin, Timeline};
 use urd_base::ids::MemberId;
 use urd_base::version::Feature;
 use urd_engine::{Engine, Reader};
 
 use super::keys;
 use super::store::Store;
+use super::view::View;
 
 /// Records the disks of members, or begins a timeline. Needs `Feature::Histories`.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -112,6 +115,40 @@ pub(super) fn write_disk(engine: &mut Engine, member: MemberId, disk: DiskId) {
     engine.insert(&keys::disk(member), &disk.0.to_le_bytes());
 }
 
+/// Describes restored data. Members with equal seeds were restored from the same backup, and in the same way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Seed {
+    /// `None` if the backup is of etcd, or of an earlier release.
+    pub origin: Option<Origin>,
+    index: u64,
+    term: u64,
+    revision: i64,
+    compacted: i64,
+    /// The `HashKV` of the keys, and a CRC-32C of the other tables, which include the history and the members.
+    hashes: [u32; 2],
+}
+
+impl View {
+    /// Reads all data. The result does not depend on how far compacted changes are removed.
+    pub fn seed(&self) -> Seed {
+        let keys = self.hash_kv(0).expect("invariant: the newest revision can be hashed");
+        let mut tables = 0;
+        for (key, value) in self.snapshot().cursor_at(&[]) {
+            if key != keys::META_KEY {
+                tables = crc32c_append(crc32c_append(tables, key), value);
+            }
+        }
+        Seed {
+            origin: self.members().history().map(|history| history.origin),
+            index: self.applied().0,
+            term: self.term().0,
+            revision: keys.revision,
+            compacted: keys.compact_revision,
+            hashes: [keys.hash, tables],
+        }
+    }
+}
+
 impl Store {
     /// Gives data from a backup the history that the backup names.
     pub fn restore_history(&mut self, history: &History) {
@@ -134,9 +171,9 @@ impl Store {
         self.publish();
     }
 
-    /// Gives the first state of a cluster what its founders have agreed on. No raft entry records this change: each founder makes
+    /// Gives the first state of a cluster the log that its founders have agreed on. No raft entry records this change: each founder makes
     /// it. The cluster has at least the version of `Feature::Histories` from here on.
-    pub fn found(&mut self, log: LogId, disks: &BTreeMap<MemberId, DiskId>) {
+    pub fn found(&mut self, log: LogId) {
         assert!(self.members().log().is_none(), "invariant: a log is founded once");
         let branches = self.members().history().map(|it| it.branches.clone()).unwrap_or_default();
         let history = History { origin: log.origin, timeline: log.timeline, branches };
@@ -144,9 +181,6 @@ impl Store {
         self.engine.insert(keys::VERSION_KEY, &[version.0]);
         self.engine.insert(keys::HISTORY_KEY, &history.encode());
         self.engine.insert(keys::LOG_ID_KEY, &log.encode());
-        for (member, disk) in disks {
-            write_disk(&mut self.engine, *member, *disk);
-        }
         self.read_members();
         self.publish();
     }

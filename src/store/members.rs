@@ -158,6 +158,11 @@ pub fn is_started(member: &Member) -> bool {
     !member.name.is_empty()
 }
 
+/// Whether `member` has ever published its client URLs. Its name would prove nothing: initial members have one before they start.
+pub fn has_run(member: &Member) -> bool {
+    !member.client_ur_ls.is_empty()
+}
+
 pub(super) fn is_removed(reader: &Reader, id: MemberId) -> bool {
     reader.get(&keys::removed(id)).is_some()
 }

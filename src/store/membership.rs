@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use urd_base::error::Rejected;
-use urd_base::history::DiskId;
+use urd_base::history::{DiskId, LogId, Origin, Timeline};
 use urd_base::ids::{Index, MemberId, Term};
+use urd_base::random::SplitMix64;
 use urd_base::version::{Feature, UNDERSTOOD, Version};
 use urd_engine::Engine;
 use urd_proto::etcdserverpb::{
@@ -240,17 +241,24 @@ impl Store {
         is_removed(&self.engine, id)
     }
 
-    /// Keeps `member` as the only member, and marks the others as removed. No raft entry records this change, so the caller must
-    /// make a checkpoint before any other write.
-    pub fn force_new_cluster(&mut self, member: &Member) {
+    /// Keeps `member` as the only member, marks the others as removed, and begins a timeline and a log, whose ids are drawn from
+    /// `random`. No raft entry records this change, so the caller must make a checkpoint before any other write.
+    pub fn force_new_cluster(&mut self, member: &Member, random: u64) {
         for other in self.state.members.to_vec().iter().filter(|other| other.id != member.id) {
             remove(&mut self.engine, MemberId(other.id));
         }
         self.engine.remove(&keys::removed(MemberId(member.id)));
         let member = Member { is_learner: false, urd_auto_promote: false, ..member.clone() };
         write(&mut self.engine, &member);
-        self.read_members();
-        self.publish();
+        self.branch_off();
+        let mut random = SplitMix64::new(random);
+        let drawn = Origin::from_random(random.draw());
+        let origin = self.members().history().map_or(drawn, |history| history.origin);
+        self.found(LogId {
+            origin,
+            timeline: Timeline::from_random(random.draw()),
+            is_late: false,
+        });
     }
 }
 

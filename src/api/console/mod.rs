@@ -95,6 +95,17 @@ pub(super) async fn serve<N: Log + Upkeep>(
     secure(with_type(StatusCode::OK, content_type, *text))
 }
 
+/// Like [`serve`], but without the leases, which are the only data of clients that the console serves itself.
+pub(super) async fn serve_without_data<N: Log + Upkeep>(
+    node: &Rc<N>,
+    request: &Request<Bytes>,
+) -> Response<Bytes> {
+    match request.uri().path().strip_prefix(PAGE) {
+        Some("/leases") => not_found(),
+        _ => serve(node, request).await,
+    }
+}
+
 /// Redirects `/console/`, where the page's relative links would break, to `/console`. `Location` is relative, since a proxy may
 /// add a path prefix.
 fn to_page() -> Response<Bytes> {

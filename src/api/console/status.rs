@@ -51,6 +51,7 @@ pub(super) async fn serve<N: Log + Upkeep>(
         "alarms": if rank >= Rank::User { alarms(&**node) } else { Value::Null },
         "busiest": if rank == Rank::Root { busiest(&**node) } else { Value::Null },
         "majority": majority(&**node),
+        "conflicts": conflicts(&**node),
         "samples": samples.iter().map(|it| sample(it, rank)).collect::<Value>(),
         "metrics": brief(&node.metrics()),
     });
@@ -71,6 +72,13 @@ fn majority<N: Upkeep>(node: &N) -> Value {
         "voters": voters().count(),
         "connected": voters().filter(is_connected).count(),
     })
+}
+
+/// The members that this one refuses for their history or their disk. Everybody may see them: without a leader nobody can log in.
+fn conflicts<N: State>(node: &N) -> Value {
+    let entry =
+        |(member, text): (MemberId, String)| json!({"member": member.to_string(), "text": text});
+    node.state().conflicts.get().into_iter().map(entry).collect()
 }
 
 /// One measurement of the cluster's load as a JSON array: time, rates of calls and writes, and put latencies in microseconds. An

@@ -15,7 +15,7 @@ pub(super) mod user;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use urd_base::error::Unavailable;
 
 use super::node::Node;
@@ -23,7 +23,7 @@ use super::{console, v2, v3};
 use crate::rpc::body::Body;
 use crate::rpc::call::Client;
 use crate::rpc::responses::{self, not_found, text};
-use crate::rpc::scope::Scope;
+use crate::rpc::scope::{APART, Scope};
 use crate::rpc::status::Status;
 
 /// Answers a plain HTTP request. `scope` is the kind of listener that has received it, and decides which paths are served.
@@ -40,12 +40,30 @@ pub async fn serve<N: Node>(
         }
         Scope::Metrics => not_found().map(Body::Whole),
         Scope::Peers => peers::serve(node, &request).await.map(Body::Whole),
+        Scope::Apart => serve_apart(node, &request).await.map(Body::Whole),
         Scope::Grpc => {
             let body =
                 "only gRPC is served at this address; for HTTP see --listen-client-http-urls\n";
             text(StatusCode::NOT_FOUND, body).map(Body::Whole)
         }
     }
+}
+
+/// Shows an operator why the member is not ready, and serves none of its data.
+async fn serve_apart<N: Node>(node: &Rc<N>, request: &Request<Bytes>) -> Response<Bytes> {
+    let path = request.uri().path();
+    let mut response = if node.state().limits.console && console::is_ours(path) {
+        console::serve_without_data(node, request).await
+    } else if pages::is_monitoring(&paths::clean(path)) {
+        pages::serve(node, request).await
+    } else {
+        text(StatusCode::SERVICE_UNAVAILABLE, format!("{APART}\n"))
+    };
+    // The next connection may find the member ready.
+    if request.version() < Version::HTTP_2 {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
 }
 
 async fn serve_clients<N: Node>(

@@ -47,11 +47,12 @@ pub fn answer<N: State>(
         Ok(Response::Auth(mut response)) => filled!(response),
         Ok(Response::Downgrade(mut response)) => filled!(response),
         // The member has proposed these entries itself, and needs only an empty response.
-        Ok(Response::MemberPublish | Response::Mirror) => Encoded::with_capacity(0),
+        Ok(Response::MemberPublish | Response::Mirror | Response::ClusterVersion) => {
+            Encoded::with_capacity(0)
+        }
         Ok(
             Response::LeaseCheckpoints
             | Response::LeaseExpiry
-            | Response::ClusterVersion
             | Response::V2(_)
             | Response::V2Expiry(_),
         ) => {

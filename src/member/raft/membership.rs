@@ -43,6 +43,10 @@ impl ReconfigCheck<'_> {
     /// etcd's reason against the change.
     pub(crate) fn check(&self, change: &Command) -> Result<(), Unavailable> {
         match change {
+            // The learner that takes a member's place does not count for the quorum.
+            Command::MemberAdd(request) if request.replaces != 0 => {
+                self.may_remove(MemberId(request.replaces))
+            }
             Command::MemberAdd(request) => self.may_add(request.is_learner),
             Command::MemberRemove(request) => self.may_remove(MemberId(request.id)),
             Command::MemberPromote(request) => self.may_promote(MemberId(request.id)),

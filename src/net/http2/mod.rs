@@ -56,7 +56,7 @@ use super::options::{
 use super::statistics::add;
 use super::transport::Transport;
 use crate::rpc::responses::plain;
-use crate::rpc::{Body, Client, Code, Method, Pieces, Scope, Service, Status, hosts};
+use crate::rpc::{APART, Body, Client, Code, Method, Pieces, Scope, Service, Status, hosts};
 
 pub(super) async fn serve<S: Service>(
     transport: &Rc<Transport>,
@@ -284,6 +284,13 @@ impl<S: Service> Connection<S> {
         let mut session = self.calls.session();
         let Some(stream) = session.streams.get_mut(key) else { return };
         match &mut stream.request.target {
+            Some(Target::Call(..) | Target::Refused(..)) if self.scope == Scope::Apart => {
+                stream.request.target = None;
+                drop(session);
+                self.calls.refuse(key, StatusCode::OK, &Status::new(Code::Unavailable, APART));
+                // The client's next connection may find the member ready.
+                self.control.drain.set(true);
+            }
             Some(Target::Call(..) | Target::Refused(..)) if !self.scope.has_grpc() => {
                 stream.request.target = None;
                 drop(session);

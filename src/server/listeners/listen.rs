@@ -52,7 +52,7 @@ pub fn open(
     stop: &Stop,
 ) -> Result<Vec<Listening>, RunError> {
     let urls = match scope {
-        Scope::Clients | Scope::Grpc => &config.listen_client_urls,
+        Scope::Clients | Scope::Grpc | Scope::Apart => &config.listen_client_urls,
         Scope::Http => &config.listen_client_http_urls,
         Scope::Metrics => &config.listen_metrics_urls,
         Scope::Peers => &config.listen_peer_urls,

@@ -13,6 +13,7 @@ use urd_base::{limits, url};
 use urd_client::tls::Identity;
 use urd_config::Config;
 use urd_formats::archive::Queue;
+use urd_member::admission::DiskRecord;
 use urd_member::{Bounds, End, Member, Quota, Settings, raft};
 use urd_proto::etcdserverpb::Member as ProtoMember;
 use urd_runtime::{self as runtime, Task};
@@ -24,8 +25,12 @@ use super::peer_service::PeerService;
 use super::snapshots::Receiver;
 use super::world::{self, ServerWorld};
 use crate::api::quota;
-use crate::net::accept;
+use crate::net::{ListenerOptions, accept};
 use crate::peer::Transport;
+use crate::rpc::Scope;
+use crate::server::admission::disk_file;
+use crate::server::admission::rejoins::Rejoins;
+use crate::server::admission::roster::Roster;
 use crate::server::error::RunError;
 use crate::server::hashes::hasher::Hasher;
 use crate::server::hashes::{corruption, initial_check};
@@ -37,7 +42,6 @@ use crate::server::mesh::port::Port;
 use crate::server::mesh::uplink::Uplink;
 use crate::server::mesh::{LogEnd, Outbox, ToShard};
 use crate::server::repair::divergence::Comparer;
-use crate::server::repair::rejoin::Rejoins;
 use crate::server::repair::scrubber::Scrubber;
 use crate::server::shard::{Shard, Shared};
 use crate::server::start::claim::Claim;
@@ -86,14 +90,21 @@ impl LogExecutor {
 
         let Data { mut driver, disk } = self.open_data(archive).await?;
         migration::begin(&local, &driver.publish(), &self.config.state_dir())?;
+        let roster = self.open_roster(&driver)?;
         self.warn_of_flags(&driver);
         report(Report::Opened);
 
         let end = driver.writer().log().durable_end();
         let recorder = EndRecorder::start(&self.config.state_dir(), end, &shared.cpus);
         let hasher = Rc::new(Hasher::new(&shared.cpus));
-        let (transport, peer_ports) =
-            self.connect_peers((&inbox, &local), disk.clone(), &frontend, &driver, &hasher);
+        let (transport, peer_ports) = self.connect_peers(
+            (&inbox, &local),
+            disk.clone(),
+            &frontend,
+            &driver,
+            &hasher,
+            &roster,
+        );
         let comparer = Comparer { shard: local, transport: Rc::clone(&transport), hasher };
         self.start_checks(&comparer, &inbox);
         let is_checked = Cell::new(!self.config.initial_corrupt_check || self.claim.is_first);
@@ -104,14 +115,17 @@ impl LogExecutor {
             member_reports::start(&shared, &transport);
         }
 
-        let world = self.world(inbox, &ports, transport, &driver, &disk);
+        let world = self.world(inbox, &ports, transport, &driver, &disk, roster);
         let defragmentations = Arc::clone(&shared.defragment);
         let member = Member::new(world, self.member_settings(), driver, disk, defragmentations)?;
         let (tick, stop) = (self.config.heartbeat_interval, &self.stop);
         drop(self.early_probes);
         // As in etcd, serve metrics and health probes at once. Clients are accepted only when a leader is known.
         let accepting = RefCell::new(accept_clients(self.listeners.metrics, &ports, &shared));
+        let apart =
+            RefCell::new(Some(accept_while_apart(&self.listeners.clients, &ports, &shared)));
         let on_ready = || {
+            apart.take();
             shared.is_serving.store(true, Ordering::Relaxed);
             accepting.borrow_mut().extend(accept_clients(self.listeners.clients, &ports, &shared));
             report(Report::Ready);
@@ -119,11 +133,13 @@ impl LogExecutor {
         let on_stop = || {
             tracing::info!("stopping: no new connections, answering calls in flight");
             report(Report::Stopping);
+            apart.take();
             accepting.borrow_mut().clear();
             ports.iter().for_each(|port| port.post(ToShard::Drain));
         };
         let passes = log_shard::run(member, tick, stop, recorder, &is_checked, on_ready, on_stop);
         let ended = or(async { Ok(passes.await?) }, check).await;
+        drop(apart);
         drop(accepting);
         ports.iter().for_each(|port| port.post(ToShard::End));
         peer_port::finish(peer_ports).await;
@@ -137,8 +153,10 @@ impl LogExecutor {
         transport: Rc<Transport>,
         driver: &MemberDriver,
         disk: &runtime::Disk,
+        roster: Rc<Roster>,
     ) -> ServerWorld {
         ServerWorld {
+            roster,
             disk: disk.clone(),
             inbox,
             shared: Arc::clone(&self.shared),
@@ -156,10 +174,28 @@ impl LogExecutor {
             peer_ur_ls: url::texts(&config.initial_advertise_peer_urls),
             ..self.shared.advertised.clone()
         });
-        let (own, cpus) = (&self.claim.identity, &self.shared.cpus);
-        let mut data = Data::open(config, &self.raft, own, archive, alone, cpus).await?;
+        let cpus = &self.shared.cpus;
+        let mut data = Data::open(config, &self.raft, &self.claim, archive, alone, cpus).await?;
         data.driver.log().let_writes_wait_for_space();
         Ok(data)
+    }
+
+    /// Brings the directory's record up to date with its store. A directory without a record gets one.
+    fn open_roster(&self, driver: &MemberDriver) -> Result<Rc<Roster>, RunError> {
+        let own = self.shared.identity.member;
+        let state_dir = self.config.state_dir();
+        let unused = disk_file::draw_id(&state_dir)?;
+        let record = DiskRecord::of_running(
+            self.claim.record.clone(),
+            own,
+            driver.members().recorded(),
+            unused,
+        );
+        disk_file::write(&state_dir, &record)?;
+        if let Some(history) = driver.members().history() {
+            tracing::info!(origin = %history.origin, timeline = %history.timeline, disk = %record.disk, "opened the data");
+        }
+        Ok(Roster::new(own, state_dir, record, Arc::clone(&self.shared.metrics.conflicts)))
     }
 
     /// Starts the tasks that propose without a client: compactions, and this member's name and URLs.
@@ -193,10 +229,12 @@ impl LogExecutor {
         frontend: &Rc<Frontend>,
         driver: &MemberDriver,
         hasher: &Rc<Hasher>,
+        roster: &Rc<Roster>,
     ) -> (Rc<Transport>, Vec<Task<()>>) {
-        let rejoins = self.config.auto_rejoin.then(|| Rc::new(Rejoins::new(local)));
+        let rejoins = Rc::new(Rejoins::new(local, roster, self.config.auto_rejoin));
         let service = PeerService {
-            rejoins: rejoins.clone(),
+            rejoins: Rc::clone(&rejoins),
+            roster: Rc::clone(roster),
             stop: self.stop.clone(),
             inbox: Rc::clone(inbox),
             shared: Arc::clone(&self.shared),
@@ -205,8 +243,8 @@ impl LogExecutor {
         };
         let ids @ (_, own) = (self.shared.identity.cluster, self.shared.identity.member);
         let options = options::peer(&self.config, ids, self.raft.start_id, &self.peer_identity);
-        let transport = Transport::start(options, Rc::new(service));
-        rejoins.inspect(|it| _ = it.transport.set(Rc::downgrade(&transport)));
+        let transport = Transport::start(options, Rc::new(service), Rc::clone(roster) as _);
+        rejoins.transport.get_or_init(|| Rc::downgrade(&transport));
         transport.set_peers(&match (driver.members().is_empty(), &self.claim.running) {
             (true, Some(running)) => member_list::peers(running.members.iter(), own),
             _ => member_list::peers(driver.members().iter(), own),
@@ -256,6 +294,7 @@ impl LogExecutor {
                 disarms: config.auto_disarm,
             },
             upgrade_after,
+            random: self.raft.start_id,
             slow_request: config.monitoring.slow_request,
             bounds: Bounds { heap_bytes, ..Bounds::default() },
         }
@@ -308,6 +347,28 @@ fn accept_clients(
         }))
     });
     accepting.collect()
+}
+
+/// Starts a task that serves the console and the probes at the clients' addresses, once this member refuses another one. Such a
+/// member may never be ready, and an operator must see why. Dropping the task stops accepting.
+fn accept_while_apart(
+    listeners: &[Listening],
+    ports: &Rc<[Port]>,
+    shared: &Arc<Shared>,
+) -> Task<()> {
+    let copy = |(bound, options): &Listening| {
+        Some((bound.try_clone().ok()?, ListenerOptions { scope: Scope::Apart, ..options.clone() }))
+    };
+    let listeners = listeners.iter().filter_map(copy).collect();
+    let ports = Rc::clone(ports);
+    let shared = Arc::clone(shared);
+    runtime::spawn_local(async move {
+        while shared.metrics.conflicts.get().is_empty() {
+            runtime::sleep(limits::PEER_RETRY_MAX).await;
+        }
+        let _accepting = accept_clients(listeners, &ports, &shared);
+        pending().await
+    })
 }
 
 /// Lowers the priority of the executor's thread for blocking work, so that it does not delay the shards.

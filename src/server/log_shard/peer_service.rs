@@ -8,17 +8,21 @@ use bytes::Bytes;
 use prost::Message as _;
 use raft::eraftpb::Message;
 use tokio::sync::oneshot;
+use urd_base::identity::Identity;
 use urd_base::ids::MemberId;
 use urd_member::PeerEvent;
+use urd_member::admission::{Response, Running};
 use urd_member::peer_request::{Kind, PeerRequest};
 use urd_runtime as runtime;
 
 use super::inbox::Inbox;
 use super::snapshots::Receiver;
 use crate::peer::{Handler, Refusal, RefusalReason, ResponseFuture, SnapshotReader};
+use crate::server::admission::rejoins::Rejoins;
+use crate::server::admission::roster::Roster;
+use crate::server::admission::wire;
 use crate::server::hashes::hasher::Hasher;
 use crate::server::repair::divergence;
-use crate::server::repair::rejoin::Rejoins;
 use crate::server::shard::Shared;
 use crate::server::start::member_list;
 use crate::server::tasks::member_reports;
@@ -30,8 +34,8 @@ pub struct PeerService {
     pub shared: Arc<Shared>,
     pub snapshots: Rc<Receiver>,
     pub hasher: Rc<Hasher>,
-    /// Serves requests to rejoin the cluster. `None` without `--auto-rejoin`.
-    pub rejoins: Option<Rc<Rejoins>>,
+    pub rejoins: Rc<Rejoins>,
+    pub roster: Rc<Roster>,
     pub stop: Stop,
 }
 
@@ -47,16 +51,15 @@ impl Handler for PeerService {
     fn request(&self, from: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture {
         match (Kind::from_byte(kind), from) {
             (Some(Kind::Members), _) => self.list_members(&body),
-            (Some(Kind::Rejoin), _) => match &self.rejoins {
-                Some(rejoins) => {
-                    // Detach the `--auto-rejoin` task, so that its membership changes complete even if the requester gives up.
-                    let (rejoins, (sender, response)) = (Rc::clone(rejoins), oneshot::channel());
-                    runtime::spawn_local(async { drop(sender.send(rejoins.respond(body).await)) })
-                        .detach();
-                    Box::pin(async { response.await.map_err(|_| "this member is stopping")? })
-                }
-                None => refuse("it runs without --auto-rejoin"),
-            },
+            (Some(Kind::Admission), _) => self.describe(),
+            (Some(Kind::Rejoin), _) => {
+                // Detach the `--auto-rejoin` task, so that its membership changes complete even if the requester gives up.
+                let rejoins = Rc::clone(&self.rejoins);
+                let (sender, response) = oneshot::channel();
+                runtime::spawn_local(async { drop(sender.send(rejoins.respond(body).await)) })
+                    .detach();
+                Box::pin(async { response.await.map_err(|_| "this member is stopping")? })
+            }
             (Some(Kind::Differs), Some(_)) => {
                 divergence::replace_own(&self.stop);
                 Box::pin(async { Ok(Bytes::new()) })
@@ -99,7 +102,20 @@ impl PeerService {
             return refuse("this member has not joined the cluster yet");
         }
         let response =
-            member_list::response(self.shared.identity.cluster, published.view.members());
+            member_list::response(self.shared.identity.cluster, published.view.members().to_vec());
+        Box::pin(async move { Ok(response) })
+    }
+
+    /// Tells a newcomer what this member knows of its cluster.
+    fn describe(&self) -> ResponseFuture {
+        let published = self.shared.published.load();
+        let Identity { cluster, member } = self.shared.identity;
+        let running = Running {
+            has_leader: published.leader.is_some(),
+            applied: published.view.applied().0,
+            ..Running::new(cluster, member, &self.roster.record(), published.view.members())
+        };
+        let response = wire::encode_response(&Response::Running(running));
         Box::pin(async move { Ok(response) })
     }
 

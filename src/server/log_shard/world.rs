@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use raft::eraftpb::Message;
+use urd_base::history::DiskId;
 use urd_base::ids::{MemberId, Revision};
 use urd_base::version::Version;
 use urd_member::peer_request::{PeerRequest, PeerResponse};
@@ -31,6 +32,7 @@ use super::snapshots;
 use crate::api::v2;
 use crate::peer::Transport;
 use crate::rpc::slow::Details;
+use crate::server::admission::roster::Roster;
 use crate::server::data_dir::refuse_first_release;
 use crate::server::mesh::ToShard;
 use crate::server::mesh::port::Port;
@@ -46,6 +48,7 @@ pub struct ServerWorld {
     /// The channel to each shard, in the order of the shards' numbers.
     pub ports: Rc<[Port]>,
     pub transport: Rc<Transport>,
+    pub roster: Rc<Roster>,
     pub data_dir: PathBuf,
     /// The directory of the store.
     pub disk: runtime::Disk,
@@ -64,6 +67,8 @@ pub struct Last {
     auth: (bool, u64),
     /// Whether clients without credentials may use the v2 API although v3's authentication is enabled.
     is_v2_open: bool,
+    /// Whether the store has the id of its log, and how many disks it records. Neither is ever taken back.
+    recorded: (bool, usize),
 }
 
 impl World for ServerWorld {
@@ -148,7 +153,9 @@ impl World for ServerWorld {
     fn publish(&self, published: Published) {
         let shared = &self.shared;
         let view = &published.view;
+        let recorded = view.members().recorded();
         let now = Last {
+            recorded: (recorded.log.is_some(), recorded.disks.len()),
             leader: published.leader,
             revision: view.revision(),
             v2_index: view.v2_index(),
@@ -159,6 +166,10 @@ impl World for ServerWorld {
         if now.leader != last.leader {
             shared.metrics.server.leader_changes.fetch_add(now.leader.is_some().into(), Relaxed);
             log_leader(&published, shared.identity.member);
+        }
+        if now.recorded != last.recorded {
+            self.roster.learn(recorded);
+            self.transport.require_disks(&recorded.disks);
         }
         if now.is_v2_open && !last.is_v2_open {
             tracing::warn!(
@@ -238,6 +249,10 @@ impl World for ServerWorld {
         let (understands, priority) =
             (self.transport.highest_version(member), self.transport.priority(member));
         Some(Connection { age, understands, priority })
+    }
+
+    fn disk_of(&self, member: MemberId) -> Option<DiskId> {
+        self.roster.disk_of(member)
     }
 
     fn update_connections(&self, members: &Members, leads: bool) {

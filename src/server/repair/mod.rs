@@ -5,11 +5,10 @@
 //! 3. A start that finds the marker runs the [repair](urd_member::repair) before it opens the data ([`session`]). It finds the
 //!    other members in the file `members` ([`known`]).
 //!
-//! A member that has lost its whole directory comes back as a new one ([`rejoin`]).
+//! A member that has lost its whole directory comes back as a new one ([`admission`](super::admission)).
 
 pub(super) mod divergence;
 pub(super) mod known;
-pub(super) mod rejoin;
 pub(super) mod restart;
 pub(super) mod scrubber;
 pub(super) mod session;

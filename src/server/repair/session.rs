@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -26,9 +27,12 @@ use urd_runtime as runtime;
 use super::known::Known;
 use super::restart::{DIFFERS, HAS_PEERS};
 use crate::peer::{
-    self, Handler, Refusal, RefusalReason, ResponseFuture, SnapshotReader, Transport,
+    self, Anonymous, Handler, Records, Refusal, RefusalReason, ResponseFuture, SnapshotReader,
+    Transport,
 };
 use crate::rpc::Scope;
+use crate::server::admission::disk_file;
+use crate::server::admission::roster::Roster;
 use crate::server::data_dir::{self, IDENTITY, StoredIdentity, io_error, log_end};
 use crate::server::error::RunError;
 use crate::server::listeners::certificates::Certificates;
@@ -173,7 +177,8 @@ impl Session {
             None => tracing::info!("the files have no damage now"),
         }
         let service = Rc::new(Service { pieces: repair.pieces(), ..Service::default() });
-        let transport = Transport::start(self.options.clone(), Rc::clone(&service) as _);
+        let transport =
+            Transport::start(self.options.clone(), Rc::clone(&service) as _, self.records()?);
         let accepting = peer_port::accept_all(listeners, &transport, None);
         let (own, state_dir) = (self.options.member, self.config.state_dir());
         let leader_due = Instant::now() + self.config.election_timeout * LEADER_WAIT;
@@ -203,6 +208,14 @@ impl Session {
         }
         peer_port::finish(accepting).await;
         ended
+    }
+
+    fn records(&self) -> Result<Rc<dyn Records>, RunError> {
+        let state_dir = self.config.state_dir();
+        Ok(match disk_file::read(&state_dir)? {
+            Some(record) => Roster::new(self.options.member, state_dir, record, Arc::default()),
+            None => Rc::new(Anonymous),
+        })
     }
 
     async fn files(&self) -> Result<Files<runtime::Disk>, RunError> {

@@ -7,7 +7,7 @@
 //! | later ones | `identity.json` | the newest checkpoint; without one, as at the first start |
 
 use urd_base::identity::InitialMember;
-use urd_base::ids::Index;
+use urd_base::ids::{Index, MemberId};
 use urd_base::url;
 use urd_config::Config;
 use urd_proto::etcdserverpb::Member;
@@ -52,15 +52,15 @@ pub fn of_new_cluster(config: &Config) -> StoredIdentity {
     StoredIdentity::new(identity.cluster.0, identity.member.0, config.initial_members())
 }
 
-/// The identity of a member that joins a running cluster. Its peer URLs in `--initial-cluster` identify it.
+/// The id of a member that joins a running cluster. Its peer URLs in `--initial-cluster` identify it.
 ///
 /// # Errors
 /// `--initial-cluster` has other members than the cluster. The error texts are etcd's.
-pub fn join(
+pub fn find_own(
     running: &MemberList,
     config: &Config,
     resolver: &Resolver,
-) -> Result<StoredIdentity, RunError> {
+) -> Result<MemberId, RunError> {
     let local = &config.initial_cluster.members;
     let invalid = |reason: String| RunError::Join { cluster: running.to_string(), reason };
     if running.members.len() != local.len() {
@@ -99,5 +99,5 @@ pub fn join(
     if learners > config.max_learners {
         return Err(invalid("too many learner members in cluster".to_owned()));
     }
-    Ok(StoredIdentity::new(running.cluster.0, own.id, Vec::new()))
+    Ok(MemberId(own.id))
 }

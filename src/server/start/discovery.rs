@@ -98,51 +98,36 @@ fn others(config: &Config) -> impl Iterator<Item = &Url> {
     others.flat_map(|(_, urls)| urls)
 }
 
+/// Sends the request for the list of members to one address after another, until one responds.
 fn ask(config: &Config, identity: &Arc<Identity>, stop: &Stop) -> Result<MemberList, RunError> {
-    let request = (Kind::Members, Bytes::from_static(member_list::REQUEST));
-    match ask_each(others(config).map(address).collect(), request, identity, stop)? {
-        Ok(members) => Ok(members),
-        Err(reasons) => Err(match etcd::find(others(config).cloned().collect(), identity, stop)? {
-            Some((url, version)) => RunError::MemberIsEtcd { url, version },
-            None => RunError::NothingToJoin { reasons },
-        }),
-    }
-}
-
-/// Sends a request to one address after another, until one responds with a list of members. If none does, returns their errors.
-///
-/// # Errors
-/// A signal ended the start.
-pub fn ask_each(
-    addresses: Vec<Address>,
-    (kind, body): (Kind, Bytes),
-    identity: &Arc<Identity>,
-    stop: &Stop,
-) -> Result<Result<MemberList, String>, RunError> {
     let mut reasons = Vec::new();
-    for address in addresses {
+    for address in others(config).map(address) {
         let text = address.to_string();
         // The request runs on a thread that can be abandoned, because a signal cannot interrupt a DNS lookup.
-        let (identity, body) = (Arc::clone(identity), body.clone());
-        let responded =
-            stop.unless_set(2 * PATIENCE, move || request(&address, &identity, kind, body))?;
+        let identity = Arc::clone(identity);
+        let responded = stop.unless_set(2 * PATIENCE, move || request(&address, &identity))?;
         match responded.unwrap_or_else(|| Err("no answer in time".to_owned())) {
-            Ok(members) => return Ok(Ok(members)),
+            Ok(members) => return Ok(members),
             Err(reason) if reason.starts_with(&text) => reasons.push(reason),
             Err(reason) => reasons.push(format!("{text}: {reason}")),
         }
     }
-    Ok(Err(reasons.join("; ")))
+    Err(silence(config, reasons.join("; "), identity, stop))
 }
 
-fn request(
-    address: &Address,
-    identity: &Identity,
-    kind: Kind,
-    body: Bytes,
-) -> Result<MemberList, String> {
+/// The error for a start at which no other member has responded, for `reasons`. Finds out whether the others are etcd.
+pub fn silence(config: &Config, reasons: String, identity: &Identity, stop: &Stop) -> RunError {
+    match etcd::find(others(config).cloned().collect(), identity, stop) {
+        Ok(Some((url, version))) => RunError::MemberIsEtcd { url, version },
+        Ok(None) => RunError::NothingToJoin { reasons },
+        Err(error) => error,
+    }
+}
+
+fn request(address: &Address, identity: &Identity) -> Result<MemberList, String> {
+    let body = Bytes::from_static(member_list::REQUEST);
     let executor = runtime::Executor::new().map_err(|error| error.to_string())?;
-    let responded = request_once(address, Some(identity), kind as u8, body, PATIENCE);
+    let responded = request_once(address, Some(identity), Kind::Members as u8, body, PATIENCE);
     let response = executor.run(responded).map_err(|error| error.to_string())?;
     MemberList::decode(&response).map_err(|error| error.to_string())
 }

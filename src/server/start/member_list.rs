@@ -15,7 +15,6 @@ use thiserror::Error;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::url::{self, Scheme, Url};
 use urd_proto::etcdserverpb::{Member, MemberListResponse, ResponseHeader};
-use urd_store::members::Members;
 
 use crate::peer::{Address, Endpoint, Peer};
 
@@ -42,9 +41,9 @@ pub fn is_request(bytes: &[u8]) -> bool {
 }
 
 #[must_use]
-pub fn response(cluster: ClusterId, members: &Members) -> Bytes {
+pub fn response(cluster: ClusterId, members: Vec<Member>) -> Bytes {
     let header = Some(ResponseHeader { cluster_id: cluster.0, ..ResponseHeader::default() });
-    let message = MemberListResponse { header, members: members.to_vec() };
+    let message = MemberListResponse { header, members };
     let mut bytes = vec![FORMAT];
     bytes.put_slice(&message.encode_to_vec());
     bytes.into()
@@ -82,13 +81,6 @@ impl MemberList {
         }
         Ok(Self { cluster: ClusterId(cluster), members: list.members })
     }
-
-    /// Whether an initial member was started before. Such a member must not start again without data.
-    #[must_use]
-    pub fn has_started(&self, member: MemberId) -> bool {
-        let mut members = self.members.iter();
-        members.any(|known| known.id == member.0 && has_run(known))
-    }
 }
 
 /// Formats the list for error messages: `{ClusterID:1 Members:[a=http://127.0.0.1:2380(2)]}`.
@@ -101,11 +93,6 @@ impl fmt::Display for MemberList {
         }
         f.write_str("]}")
     }
-}
-
-/// Whether `member` has ever published its client URLs. Its name would prove nothing: initial members have one before they start.
-pub fn has_run(member: &Member) -> bool {
-    !member.client_ur_ls.is_empty()
 }
 
 /// The ids and addresses of all members except `own`, for the transport.

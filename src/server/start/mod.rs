@@ -27,6 +27,8 @@ use urd_runtime as runtime;
 use self::claim::Claim;
 use self::early_probes::EarlyProbes;
 use self::supervisor::Report;
+use super::admission::disk_file;
+use super::admission::session::Start;
 use super::data_dir::{DataDir, DataDirError};
 use super::error::RunError;
 use super::listeners::certificates::Certificates;
@@ -111,12 +113,13 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
         _ => STARTING,
     };
     let early_probes = EarlyProbes::start(&metrics, reason, &cpus, stop);
+    let start = Start { certificates: &certificates, cpus: &cpus, stop, manager };
     if of_etcd.is_some() || restores {
         // Try the ports first, so that a start that cannot listen leaves the data directory unchanged.
         drop(Listeners::open(config, Vec::new(), &certificates, stop)?);
         match of_etcd {
             Some(of_etcd) => of_etcd.run(stop)?,
-            None => restoring::run(config, &certificates.peer, stop)?,
+            None => restoring::run(config, start)?,
         }
         contents::prepare(config, &mut data_dir)?;
     }
@@ -132,10 +135,17 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
         drop(listen::open(Scope::Peers, config, &certificates, stop)?);
     }
     manager.starting("asking the other members of the cluster");
-    let claim = Claim::find(config, &data_dir, &certificates.peer, stop)?;
+    if config.force_new_cluster && data_dir.stored_identity()?.is_none() {
+        tracing::warn!("ignoring --force-new-cluster: this member has no data to go on with");
+    }
+    let claim = Claim::find(config, &data_dir, start)?;
+    let force_new_cluster = config.force_new_cluster && claim.has_data();
+    let config = &Config { force_new_cluster, ..config.clone() };
 
     // Step 5: open the listeners for clients and peers, and create the member's directories.
     let listeners = Listeners::open(config, metrics, &certificates, stop)?;
+    // The record comes before `identity.json`, with which the directory becomes a member.
+    claim.record.iter().try_for_each(|record| disk_file::write(&config.state_dir(), record))?;
     contents::create(config, &mut data_dir, claim.is_first.then_some(&claim.identity))?;
 
     let shared = Arc::new(options::shared(config, &claim.identity, &cpus, etcd)?);

@@ -5,7 +5,8 @@
 //! `member/urd` is moved at the end.
 //!
 //! All initial members of the cluster begin with the same data at the same raft index and term, and their logs continue from
-//! there. An initial member without these data begins at index 1, and gets a snapshot from the others.
+//! there. They [found](urd_member::admission) their cluster at their first start. An initial member without these data gets a
+//! snapshot from the others.
 
 use std::fs;
 use std::io;
@@ -25,6 +26,7 @@ use urd_store::{Fault, Store};
 use urd_wal::disk::plain::PlainDisk;
 
 use super::{bootstrap, contents};
+use crate::server::admission::disk_file;
 use crate::server::data_dir::{
     self, CHECKPOINT_FILE, DataDir, DataDirError, StoredIdentity, etcd_paths, io_error, listed,
     log_owner, sync,
@@ -153,6 +155,7 @@ impl NewMember {
     pub fn finish(self, mut store: Store) -> Result<(), Error> {
         let members = &self.target.identity.initial_members;
         store.begin_cluster(&members.iter().map(bootstrap::record).collect::<Vec<_>>());
+        disk_file::write_restored(&self.lock.state_dir(), &store)?;
         let hard_state =
             HardState { term: store.term().0, commit: store.applied().0, ..HardState::default() };
         self.finish_with(Some(store), &hard_state, &[])

@@ -17,7 +17,8 @@ use urd_store::storage;
 use urd_wal::{Log, OpenError, Recovered};
 
 use super::bootstrap;
-use crate::server::data_dir::{StoredIdentity, free_bytes, log_end};
+use super::claim::Claim;
+use crate::server::data_dir::{free_bytes, log_end};
 use crate::server::error::RunError;
 use crate::server::tasks::archiving::Feed;
 
@@ -38,7 +39,7 @@ impl Data {
     pub async fn open(
         config: &Config,
         options: &raft::Options,
-        stored: &StoredIdentity,
+        claim: &Claim,
         archive: Option<Queue>,
         alone: Option<Member>,
         cpus: &[usize],
@@ -63,7 +64,8 @@ impl Data {
             last = log.last_index(),
             "opened checkpoint and log"
         );
-        bootstrap::begin(&mut store, stored, &log.entries());
+        bootstrap::begin(&mut store, &claim.identity, &log.entries());
+        claim.record.iter().for_each(|record| record.found(&mut store));
         let observer = archive.map(|queue| Box::new(Feed(queue)) as Box<dyn ApplyObserver>);
         let open = || Driver::open_with_observer(options, log, &recovered, store, observer);
         let driver = runtime::unpinned(cpus, open).map_err(RunError::Replay)?;
@@ -76,7 +78,8 @@ impl Data {
 
     async fn force_new_cluster(&mut self, own: &Member) -> Result<(), RunError> {
         tracing::warn!("forcing a new cluster, with this member alone and all of its data");
-        self.driver.force_new_cluster(own).map_err(RunError::Replay)?;
+        let random = random::unpredictable().map_err(RunError::Random)?;
+        self.driver.force_new_cluster(own, random).map_err(RunError::Replay)?;
         // `--force-new-cluster` changes the members without a log entry, so persist that in a checkpoint before the next entry.
         Ok(self.driver.write_checkpoint(&self.disk).await.map_err(Failure::from)?)
     }

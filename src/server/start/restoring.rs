@@ -1,30 +1,28 @@
 //! `--restore-from`: a first start makes its data from the newest state of an archive.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_lite::future::block_on;
-use urd_client::tls::Identity;
 use urd_config::{ClusterState, Config};
 use urd_formats::archive::catalogue::NotArchived;
 use urd_formats::archive::{Source, catalogue, restore};
 use urd_wal::disk::plain::PlainDisk;
 
-use super::member_list::has_run;
+use super::bootstrap;
 use super::new_member::{NewMember, Target};
 use super::resolver::Resolver;
-use super::{bootstrap, discovery};
+use crate::server::admission::session::{self, Start};
 use crate::server::data_dir::io_error;
 use crate::server::error::RunError;
-use crate::system::stop::Stop;
 
 /// The text that failed health probes show while `--restore-from` is at work.
 pub const STATUS: &str = "the member restores its data from an archive";
 const PATIENCE: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Restores the data directory from `--restore-from`, unless the cluster runs already. An error leaves no files.
-pub fn run(config: &Config, certificate: &Arc<Identity>, stop: &Stop) -> Result<(), RunError> {
+pub fn run(config: &Config, start: Start<'_>) -> Result<(), RunError> {
+    let stop = start.stop;
     let Some(restore) = config.restore.clone() else { return Ok(()) };
     let failed = |error: &dyn std::error::Error| RunError::Restore(error.to_string());
     let place = restore.place.clone();
@@ -32,9 +30,8 @@ pub fn run(config: &Config, certificate: &Arc<Identity>, stop: &Stop) -> Result<
     // files that the restored cluster has uploaded.
     let open = move || Source::open(Path::new(&restore.place), restore.identity.as_deref());
     let source = stop.unless_set(PATIENCE, open)?.ok_or(RunError::Stopped)?;
-    let running = discovery::members(config, certificate, stop).ok();
     if config.initial_cluster_state == ClusterState::Existing
-        || running.is_some_and(|list| list.members.iter().any(has_run))
+        || session::cluster_runs(config, start)?
     {
         tracing::info!("ignoring --restore-from: the cluster runs, and this member gets its data");
         return Ok(());

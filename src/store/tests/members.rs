@@ -320,7 +320,7 @@ fn a_member_can_continue_as_the_only_one() {
     ok(feed.apply(&add(4, true)));
     ok(feed.apply(&Command::Put(put("a", "1"))));
     let own = first(2, "b");
-    feed.store.force_new_cluster(&Member { is_learner: true, ..own.clone() });
+    feed.store.force_new_cluster(&Member { is_learner: true, ..own.clone() }, 1);
     assert_eq!(conf(&feed.store), (vec![2], vec![]));
     let view = feed.store.view();
     assert_eq!(view.members().to_vec(), [own]);
@@ -339,7 +339,7 @@ fn a_removed_member_can_continue_as_the_only_one() {
     let mut feed = feed();
     ok(feed.apply(&remove(2)));
     assert!(feed.store.is_removed(MemberId(2)));
-    feed.store.force_new_cluster(&first(2, "b"));
+    feed.store.force_new_cluster(&first(2, "b"), 1);
     assert_eq!(conf(&feed.store), (vec![2], vec![]));
     assert!(!feed.store.is_removed(MemberId(2)) && feed.store.is_removed(MemberId(1)));
     feed.finish();

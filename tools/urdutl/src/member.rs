@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use futures_lite::future::block_on;
+use urd::server::admission::disk_file;
 use urd::server::data_dir::{DataDir, StoredIdentity, log_end, log_owner};
 use urd::server::start::bootstrap;
 use urd_base::ids::MemberId;
@@ -112,6 +113,7 @@ impl Member {
     pub(crate) fn replayed(&self) -> Result<Store, Failure> {
         let mut store = self.store()?;
         replay(self.identity()?.as_ref(), &self.log()?, &mut store)?;
+        disk_file::read(&self.path)?.inspect(|record| record.found(&mut store));
         Ok(store)
     }
 }

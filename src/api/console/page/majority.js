@@ -1,4 +1,4 @@
-// The banner on every page while the member has no leader.
+// The banner on every page while the member has no leader, or refuses another member.
 
 import { h } from "./dom.js";
 
@@ -7,6 +7,10 @@ export const isLost = ({ majority }) => !majority.has_leader && 2 * majority.con
 
 function parts(status) {
   const { has_leader: hasLeader, voters, connected } = status.majority;
+  if (status.conflicts?.length) {
+    const sentence = ({ text }) => `${text[0].toUpperCase()}${text.slice(1)}.`;
+    return ["The members have different data", ...new Set(status.conflicts.map(sentence))];
+  }
   if (hasLeader) return [];
   if (!isLost(status))
     return ["There is no leader", "Writes and linearizable reads wait until the members have elected one."];
@@ -20,11 +24,11 @@ function parts(status) {
   ];
 }
 
-/** Shows the banner about a missing leader, or hides it. Returns its title, or `undefined` if it is hidden. */
+/** Shows the banner about a missing leader or a refused member, or hides it. Returns its title, or `undefined` if it is hidden. */
 export function showBanner(banner, status) {
   const [title, ...texts] = status ? parts(status) : [];
   banner.hidden = !title;
-  banner.classList.toggle("lost", Boolean(title) && isLost(status));
+  banner.classList.toggle("lost", Boolean(title) && (isLost(status) || status.conflicts?.length > 0));
   // Replace the banner only if its text changes: screen readers read an alert again whenever it is replaced.
   if (banner.textContent !== [title, ...texts].join("")) {
     banner.replaceChildren(...(title ? [h("strong", {}, title), ...texts.map((text) => h("p", {}, text))] : []));

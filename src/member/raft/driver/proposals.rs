@@ -104,17 +104,28 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// # Errors
     /// This member is not the leader, the log has no space, or the cluster has the version already.
     pub(crate) fn raise_version(&mut self, to: Version) -> Result<(), Unavailable> {
-        if !self.node.leads() || !self.node.can_propose() || self.required_version() >= to {
+        if self.required_version() >= to {
+            return Err(Unavailable::NoLeader);
+        }
+        self.propose_unnamed(&Command::ClusterVersion(ClusterVersion::new(to))).map(drop)
+    }
+
+    /// Proposes an entry without a proposal id, since no request waits for its outcome. Returns its index.
+    ///
+    /// # Errors
+    /// This member is not the leader, or the log has no space.
+    pub(crate) fn propose_unnamed(&mut self, command: &Command) -> Result<Index, Unavailable> {
+        if !self.node.leads() || !self.node.can_propose() {
             return Err(Unavailable::NoLeader);
         }
         let mut batch = BatchBuilder::default();
-        batch.append_command(&Command::ClusterVersion(ClusterVersion::new(to)));
+        batch.append_command(command);
         if !self.writer.has_space(1, batch.byte_len()) {
             return Err(Unavailable::DiskFull);
         }
-        // The entry has no proposal id: no request waits for its outcome.
         let entry = Entry { data: batch.finish(), ..Entry::default() };
-        self.node.step_proposal(entry).map_err(|_| Unavailable::NoLeader)
+        self.node.step_proposal(entry).map_err(|_| Unavailable::NoLeader)?;
+        Ok(self.node.last_index())
     }
 
     /// Proposes an empty entry, and returns its index. `None` unless this member leads and can append now.

@@ -161,7 +161,7 @@ impl Group {
         node.running = Some(Running { driver, writes: VecDeque::new() });
         if alone {
             let own = Member { id, ..Member::default() };
-            self.driver(id).force_new_cluster(&own).expect("a new cluster");
+            self.driver(id).force_new_cluster(&own, 1).expect("a new cluster");
             self.checkpoint(id);
         }
         self.work(id);

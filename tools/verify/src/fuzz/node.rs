@@ -91,6 +91,7 @@ impl Member {
         let slow = Arc::new(SlowLog::new(Duration::MAX, Duration::MAX));
         let state = ShardState {
             scrubs: Default::default(),
+            conflicts: Default::default(),
             identity: Identity { cluster: ClusterId(1), member: MemberId(1) },
             limits,
             started: now,

@@ -402,6 +402,7 @@ fn member_settings(
             disarms: space.auto_disarm,
         },
         upgrade_after: tick * 5,
+        random: settings.seed ^ id,
         slow_request: election_timeout,
         bounds: member::Bounds {
             entry_bytes: ENTRY_BYTES,

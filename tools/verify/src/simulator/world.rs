@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use fastrand::Rng;
 use raft::eraftpb::Message;
+use urd_base::history::DiskId;
 use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::version::Version;
 use urd_member::peer_request::{Kind, PeerRequest, PeerResponse};
@@ -331,6 +332,10 @@ impl World for SimulatedWorld {
             understands: Some(version),
             priority: self.settings.priority(member.0),
         })
+    }
+
+    fn disk_of(&self, member: MemberId) -> Option<DiskId> {
+        Some(DiskId(member.0))
     }
 
     fn update_connections(&self, _: &Members, _: bool) {}

@@ -15,6 +15,7 @@ use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use urd::api::member_report::MemberReport;
 use urd::peer::probe::{self, Received};
+use urd::server::admission::wire;
 use urd::server::start::member_list::{self, MemberList};
 use urd_base::ids::MemberId;
 use urd_member::peer_request::{HistoryHash, Kind, PeerRequest, PeerResponse};
@@ -165,6 +166,9 @@ fn ask(kind: u8, body: Bytes, outcome: &mut Outcome) {
         Some(Kind::Hash) => HistoryHash::decode(&body).is_some(),
         Some(Kind::Report) => MemberReport::decode(body).is_ok(),
         Some(Kind::Members) => member_list::is_request(&body) || MemberList::decode(&body).is_ok(),
+        Some(Kind::Admission) => {
+            wire::decode_request(&body).is_ok() || wire::decode_response(&body).is_ok()
+        }
         Some(Kind::Differs | Kind::Rejoin) | None => false,
     };
     outcome.once(if decoded { "understood" } else { "not-understood" });

@@ -1,0 +1,41 @@
+//! The members that this one refuses, because they have another history or another disk.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use urd_base::ids::MemberId;
+
+/// Members connect again and again. So a conflict is over if no handshake has shown it for this long.
+const FORGET_AFTER: Duration = Duration::from_secs(10);
+/// Most conflicts that are kept, so that a process at the peer port cannot fill the memory.
+const CONFLICTS_MAX: usize = 16;
+
+/// The current conflicts, which all shards share. Each has the time of its last handshake, and its explanation for operators.
+#[derive(Debug, Default)]
+pub struct Conflicts(Mutex<BTreeMap<MemberId, (Instant, String)>>);
+
+impl Conflicts {
+    pub fn report(&self, peer: MemberId, explanation: &str) {
+        let mut current = self.current();
+        if current.len() < CONFLICTS_MAX || current.contains_key(&peer) {
+            current.insert(peer, (Instant::now(), explanation.to_owned()));
+        }
+    }
+
+    /// Records that a handshake with `peer` has succeeded.
+    pub fn end(&self, peer: MemberId) {
+        self.current().remove(&peer);
+    }
+
+    /// The refused members, each with the explanation.
+    pub fn get(&self) -> Vec<(MemberId, String)> {
+        self.current().iter().map(|(peer, (_, text))| (*peer, text.clone())).collect()
+    }
+
+    fn current(&self) -> MutexGuard<'_, BTreeMap<MemberId, (Instant, String)>> {
+        let mut conflicts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        conflicts.retain(|_, (seen, _)| seen.elapsed() < FORGET_AFTER);
+        conflicts
+    }
+}

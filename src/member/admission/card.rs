@@ -1,0 +1,140 @@
+//! What two members show each other before they exchange a message, and whether it agrees.
+//!
+//! ```text
+//! card    length of the log's id 1 (0: none) | the id | number of disks 4 | for each: member 8 | disk 8
+//! ```
+//!
+//! Numbers are little-endian. Bytes after the last disk are ignored, so that a later release can append.
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, BufMut};
+use serde::{Deserialize, Serialize};
+use urd_base::history::{DiskId, LogId};
+use urd_base::ids::MemberId;
+
+/// Most disks on an encoded card. A cluster has one for each member that it has ever had.
+const DISKS_MAX: usize = 2048;
+
+/// A member's log, and the disks that it knows, its own among them. A member of an earlier release has an empty card.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Card {
+    pub log: Option<LogId>,
+    pub disks: BTreeMap<MemberId, DiskId>,
+}
+
+/// Why two members must not exchange messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mismatch {
+    /// They have different logs. `None` is a log that has no id yet.
+    History { own: Option<LogId>, other: Option<LogId> },
+    /// They know different disks of `member`, which is a third one. So each may have committed entries that the other lacks.
+    Split { member: MemberId, own: DiskId, other: DiskId },
+    /// `member`, which is one of the two, has another disk than the other one knows.
+    Disk { member: MemberId, known: DiskId, found: DiskId },
+}
+
+impl Card {
+    /// Most bytes of an encoded card.
+    pub const BYTES_MAX: usize = 1 + LogId::BYTES + 4 + 16 * DISKS_MAX;
+
+    /// Compares the card of the member `own` with `other`, the card of `peer`. Both members get the same verdict.
+    ///
+    /// # Errors
+    /// The members must not exchange messages.
+    pub fn check(&self, own: MemberId, peer: MemberId, other: &Self) -> Result<(), Mismatch> {
+        if !may_share(self.log, other.log) {
+            return Err(Mismatch::History { own: self.log, other: other.log });
+        }
+        let mut verdict = Ok(());
+        for (&member, &there) in &other.disks {
+            let Some(&here) = self.disks.get(&member) else { continue };
+            if here == there {
+                continue;
+            }
+            if member == own {
+                verdict = Err(Mismatch::Disk { member, known: there, found: here });
+            } else if member == peer {
+                verdict = Err(Mismatch::Disk { member, known: here, found: there });
+            } else {
+                return Err(Mismatch::Split { member, own: here, other: there });
+            }
+        }
+        verdict
+    }
+
+    /// Appends the card of the member `own`. Its own disk comes first, so that the limit never drops it.
+    pub fn encode(&self, own: MemberId, out: &mut Vec<u8>) {
+        let log = self.log.map(|log| log.encode()).unwrap_or_default();
+        out.put_u8(u8::try_from(log.len()).expect("invariant: the id of a log is short"));
+        out.put_slice(&log);
+        let others = self.disks.iter().filter(|(member, _)| **member != own);
+        let first = self.disks.get_key_value(&own);
+        let disks: Vec<_> = first.into_iter().chain(others).take(DISKS_MAX).collect();
+        out.put_u32_le(u32::try_from(disks.len()).expect("invariant: there are DISKS_MAX at most"));
+        for (member, disk) in disks {
+            out.put_u64_le(member.0);
+            out.put_u64_le(disk.0);
+        }
+    }
+
+    /// Decodes untrusted bytes. `None` if they are not a card.
+    #[must_use]
+    pub fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let length = bytes.try_get_u8().ok()?;
+        let log = match bytes.split_off(..usize::from(length))? {
+            [] => None,
+            id => Some(LogId::decode(id)?),
+        };
+        let mut disks = BTreeMap::new();
+        for _ in 0..bytes.try_get_u32_le().ok()? {
+            let member = MemberId(bytes.try_get_u64_le().ok()?);
+            let disk = DiskId::unless_zero(bytes.try_get_u64_le().ok()?)?;
+            disks.insert(member, disk);
+        }
+        Some(Self { log, disks })
+    }
+}
+
+/// Whether two members can have the same log. A member lacks a log's id only if an entry has given it, and the member lags.
+pub(super) fn may_share(one: Option<LogId>, other: Option<LogId>) -> bool {
+    match (one, other) {
+        (Some(one), Some(other)) => one == other,
+        (Some(log), None) | (None, Some(log)) => log.is_late,
+        (None, None) => true,
+    }
+}
+
+/// Names a log in a message to operators.
+pub(super) fn describe(log: Option<LogId>) -> String {
+    log.map_or_else(|| "data without an origin".to_owned(), |log| log.to_string())
+}
+
+impl Mismatch {
+    /// Tells an operator what has happened between this member, `own`, and `peer`, and the two ways out.
+    #[must_use]
+    pub fn explain(&self, own: MemberId, peer: MemberId) -> String {
+        const WAYS_OUT: &str = "They exchange no vote, entry or snapshot, and each keeps its data. To go on with the data of the \
+            majority, move the data directory of the other member away, and let it join again. To go on with the data of that \
+            member, stop all, start it with --force-new-cluster, and add the others with empty directories";
+        let cause = match *self {
+            Self::History { own: here, other } => format!(
+                "members {own} and {peer} have different histories: {own} has {}, and {peer} has {}",
+                describe(here),
+                describe(other)
+            ),
+            Self::Split { member, own: here, other } => format!(
+                "members {own} and {peer} may have different histories: {own} knows member {member} with the disk {here}, and \
+                 {peer} with the disk {other}"
+            ),
+            Self::Disk { member, known, found } => {
+                return format!(
+                    "member {member} has the disk {found}, and is known with the disk {known}. It has lost its votes and entries, \
+                     so it takes no part under this id. Either start it on its former data directory, or move the present one \
+                     away and replace the member: with --auto-rejoin, or by `member remove` and `member add`. See docs/repair.md"
+                );
+            }
+        };
+        format!("{cause}. {WAYS_OUT}. See docs/repair.md")
+    }
+}

@@ -1,0 +1,65 @@
+//! The founders of a cluster agree on the id of its log, before raft runs.
+//!
+//! Raft cannot choose the id itself: until that entry is committed, the entries of two clusters with the same flags would be
+//! alike, and a member could not tell whose entries it has. So the founders run one instance of Paxos (Lamport, "Paxos Made
+//! Simple", 2001). Each founder proposes and accepts. The [`Newcomer`](super::Newcomer) is the proposer, and [`Vote`] the acceptor.
+//!
+//! A founder that loses its disk forgets its vote, so two ids may be chosen. These are two clusters then, and their cards keep
+//! them apart.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use urd_base::history::{DiskId, LogId};
+use urd_base::identity::Identity;
+use urd_base::ids::MemberId;
+use urd_store::history::Seed;
+
+/// The beginning of a log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Founding {
+    pub log: LogId,
+    /// The restored data with which the log begins. `None` if it begins without data.
+    pub seed: Option<Seed>,
+    /// The disks of the founders that took part.
+    pub disks: BTreeMap<MemberId, DiskId>,
+}
+
+/// Orders the attempts of all proposers. No two proposers have the same disk, so no two attempts have the same ballot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Ballot {
+    pub round: u64,
+    pub proposer: DiskId,
+}
+
+/// What a founder has promised and accepted. It must be durable before a response shows it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Vote {
+    /// The ids that the flags gave. A start with other flags founds another cluster, in which this vote does not count.
+    pub identity: Identity,
+    pub promised: Option<Ballot>,
+    pub accepted: Option<(Ballot, Founding)>,
+}
+
+impl Vote {
+    pub(super) fn new(identity: Identity) -> Self {
+        Self { identity, promised: None, accepted: None }
+    }
+
+    /// Promises to accept nothing below `ballot`.
+    pub(super) fn promise(&mut self, ballot: Ballot) {
+        self.promised = self.promised.max(Some(ballot));
+    }
+
+    /// Accepts `founding`, unless a higher ballot has a promise.
+    pub(super) fn accept(&mut self, ballot: Ballot, founding: &Founding) {
+        self.promise(ballot);
+        if self.promised == Some(ballot) {
+            self.accepted = Some((ballot, founding.clone()));
+        }
+    }
+
+    pub(super) fn has_accepted(&self, ballot: Ballot) -> bool {
+        self.accepted.as_ref().is_some_and(|(accepted, _)| *accepted == ballot)
+    }
+}

@@ -1,0 +1,35 @@
+//! Who may take part in a raft log: the decisions of a first start, of a rejoin, and of each handshake between members.
+//!
+//! Nothing here does I/O, or reads a clock. The server and the simulator send the requests, and store the [`DiskRecord`].
+//!
+//! # What always holds
+//!
+//! 1. **A log has its id before its first vote.** The founders of a new or restored cluster agree on a random
+//!    [`LogId`](urd_base::history::LogId) ([`founding`]). A member that joins learns it from a running one ([`Newcomer`]). Only a
+//!    log of an earlier release, or of etcd, gets its id from an entry.
+//! 2. **A member records a peer's disk durably before it takes a message of that peer.** The leader also writes the disks to the
+//!    log, so that members which have never met the peer know its disk.
+//! 3. **Two members exchange nothing unless their [`Card`]s agree**: in the id of the log, and in the disk of each member that
+//!    both know.
+//! 4. **An empty disk takes no id that is known with another disk.** It [replaces](rejoin) that member under a new id instead.
+//!
+//! # What cannot be known
+//!
+//! - Without `--auto-rejoin`, an empty disk takes an id that no *reachable* member knows, as in etcd. If only members that are down
+//!   have met the former disk, its writes can be lost. When those members return, rule 3 keeps them apart, with their data.
+//!   With the flag, the disk waits until all other voters have responded, or until a leader has written the disk to the log.
+//! - A copy of a directory has the id of its original. An older copy is noticed only by a leader that has its acknowledgements.
+
+mod card;
+pub mod founding;
+mod messages;
+mod newcomer;
+mod record;
+pub mod rejoin;
+#[cfg(test)]
+mod tests;
+
+pub use self::card::{Card, Mismatch};
+pub use self::messages::{Founder, Request, Response, Running};
+pub use self::newcomer::{Admitted, Newcomer, Plan, Reply, Role, Step, Wait};
+pub use self::record::DiskRecord;

@@ -1,0 +1,368 @@
+//! Decides how a directory becomes a member: as a founder, as a member that was added, or in place of a lost disk.
+//!
+//! The caller runs attempts. Each begins with [`Newcomer::begin`], and goes on with [`Newcomer::receive`] while the step is a
+//! request. Meanwhile [`Newcomer::respond`] serves the requests of other newcomers. After each of these calls, a changed
+//! [record](Newcomer::record) must be durable before anything is sent.
+
+mod joining;
+mod wait;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use urd_base::history::{LogId, Origin, Timeline};
+use urd_base::identity::{Identity, InitialMember};
+use urd_base::ids::MemberId;
+use urd_base::random::SplitMix64;
+use urd_store::history::Seed;
+use urd_store::members::Member;
+
+pub use self::wait::Wait;
+use super::card::Card;
+use super::founding::{Ballot, Founding, Vote};
+use super::messages::{Founder, Request, Response, Running};
+use super::record::DiskRecord;
+use super::rejoin::RejoinRequest;
+
+/// What a newcomer does if no member of its cluster runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// It founds the cluster with the others.
+    Founder,
+    /// It first restores a backup (`--restore-from`), and then comes again as a founder.
+    Restorer,
+    /// It gives up (`--initial-cluster-state=existing`).
+    Joiner,
+}
+
+/// What the flags, or a restored directory, say about a newcomer.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// The ids of the cluster and of this member, if they are founded now.
+    pub identity: Identity,
+    /// The members of `--initial-cluster`, this one included.
+    pub founders: Vec<InitialMember>,
+    pub role: Role,
+    /// `--auto-rejoin`: silence proves nothing, and a lost disk is replaced.
+    pub rejoins: bool,
+    /// How long a majority of the founders waits for the others. One of them may run an earlier release, or have data.
+    pub patience: Duration,
+}
+
+/// The response of a peer, or why there is none.
+pub type Reply = Result<Response, String>;
+
+/// What the caller must do next.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Step {
+    /// Send `request` to each of these peers, by any of its URLs. Pass the replies to [`Newcomer::receive`], in the same order.
+    Ask {
+        peers: Vec<Vec<String>>,
+        request: Request,
+    },
+    /// Send `request` to these peers until one grants it. Then begin another attempt.
+    Rejoin {
+        peers: Vec<Vec<String>>,
+        request: RejoinRequest,
+    },
+    /// Pause for a random time, and begin another attempt.
+    Wait(Wait),
+    /// No member runs: restore the backup.
+    Restore,
+    /// The cluster runs: do not restore, and come again as a founder, to join it.
+    SkipRestore,
+    Admitted(Admitted),
+    /// A joiner has reached no running member.
+    NothingToJoin,
+    /// The cluster knows this member with another disk, and it must not replace itself.
+    Known(MemberId),
+    /// The cluster runs, and has no member with this one's id or peer URLs.
+    Unknown(Box<Running>),
+}
+
+/// A newcomer that may take part in a log.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Admitted {
+    pub identity: Identity,
+    /// The members of the running cluster, from which this one needs a snapshot. `None` if it has the cluster's first state.
+    pub running: Option<Vec<Member>>,
+}
+
+/// The request that an attempt has sent last.
+#[derive(Clone, Debug)]
+enum Phase {
+    Status,
+    /// The founders that have responded to `Status` were asked for a promise.
+    Prepare {
+        ballot: Ballot,
+        asked: Vec<Founder>,
+    },
+    Accept {
+        ballot: Ballot,
+        founding: Founding,
+    },
+}
+
+/// A process with a directory that belongs to no log yet.
+#[derive(Debug)]
+pub struct Newcomer {
+    plan: Plan,
+    record: DiskRecord,
+    phase: Phase,
+    random: SplitMix64,
+    /// When enough founders had responded for the first time.
+    majority_since: Option<Duration>,
+    /// The founders that have told a restorer that they do not run.
+    idle: BTreeSet<MemberId>,
+    has_met_cluster: bool,
+}
+
+impl Newcomer {
+    /// `random` must be unpredictable: the id of a new log is drawn from it.
+    #[must_use]
+    pub fn new(plan: Plan, mut record: DiskRecord, random: u64) -> Self {
+        let is_own = |vote: &Vote| vote.identity == plan.identity;
+        let vote = record.vote.take().filter(is_own).unwrap_or_else(|| Vote::new(plan.identity));
+        // An interrupted start may have been admitted. It has not run, so it asks again.
+        let record =
+            DiskRecord { seed: record.seed, vote: Some(vote), ..DiskRecord::new(record.disk) };
+        let random = SplitMix64::new(random);
+        Self {
+            plan,
+            record,
+            phase: Phase::Status,
+            random,
+            majority_since: None,
+            idle: BTreeSet::new(),
+            has_met_cluster: false,
+        }
+    }
+
+    pub fn record(&self) -> &DiskRecord {
+        &self.record
+    }
+
+    /// Begins an attempt: asks all other founders for their state.
+    pub fn begin(&mut self) -> Step {
+        self.phase = Phase::Status;
+        let peers = self.others().map(|other| other.peer_urls.clone()).collect();
+        Step::Ask { peers, request: Request::Status }
+    }
+
+    /// Handles the request of another newcomer.
+    pub fn respond(&mut self, request: &Request) -> Response {
+        match self.plan.role {
+            Role::Founder => Response::Founder(self.vote_on(request)),
+            Role::Restorer => Response::Restoring,
+            Role::Joiner => Response::Joining,
+        }
+    }
+
+    /// Goes on with the replies to the last request. `now` is the time since any fixed moment. `find_own` finds this member in
+    /// the list of a running cluster, for a joiner whose peer URLs are not there word for word.
+    pub fn receive(
+        &mut self,
+        replies: Vec<Reply>,
+        now: Duration,
+        find_own: impl FnOnce(&Running) -> Option<MemberId>,
+    ) -> Step {
+        match self.phase.clone() {
+            Phase::Status => self.after_status(replies, now, find_own),
+            Phase::Prepare { ballot, asked } => self.after_prepare(ballot, &asked, replies),
+            Phase::Accept { ballot, founding } => self.after_accept(ballot, founding, replies),
+        }
+    }
+
+    fn others(&self) -> impl Iterator<Item = &InitialMember> {
+        self.plan.founders.iter().filter(|founder| founder.id != self.plan.identity.member.0)
+    }
+
+    fn majority(&self) -> usize {
+        self.plan.founders.len() / 2 + 1
+    }
+
+    /// The number of founders that must take part. With `--auto-rejoin` these are all: a silent one may have the data.
+    fn needed(&self) -> usize {
+        if self.plan.rejoins { self.plan.founders.len() } else { self.majority() }
+    }
+
+    fn vote_on(&mut self, request: &Request) -> Founder {
+        let own = self.plan.identity;
+        let vote = self.record.vote.get_or_insert_with(|| Vote::new(own));
+        match request {
+            Request::Prepare { cluster, ballot } if *cluster == own.cluster => {
+                vote.promise(*ballot)
+            }
+            Request::Accept { cluster, ballot, founding } if *cluster == own.cluster => {
+                vote.accept(*ballot, founding);
+            }
+            _ => {}
+        }
+        Founder { vote: vote.clone(), disk: self.record.disk, seed: self.record.seed }
+    }
+
+    fn after_status(
+        &mut self,
+        replies: Vec<Reply>,
+        now: Duration,
+        find_own: impl FnOnce(&Running) -> Option<MemberId>,
+    ) -> Step {
+        let mut running = Vec::new();
+        let mut founders = Vec::new();
+        let mut missing = Vec::new();
+        let others: Vec<InitialMember> = self.others().cloned().collect();
+        for (other, reply) in others.into_iter().zip(replies) {
+            let expected = Identity { member: MemberId(other.id), ..self.plan.identity };
+            let reason = match reply {
+                Ok(Response::Running(member)) => match self.why_foreign(&member) {
+                    Some(reason) => reason,
+                    None => {
+                        running.push(member);
+                        continue;
+                    }
+                },
+                Ok(Response::Founder(founder)) if founder.vote.identity == expected => {
+                    self.idle.insert(expected.member);
+                    founders.push(founder);
+                    continue;
+                }
+                Ok(Response::Founder(founder)) => {
+                    wait::other_cluster(founder.vote.identity.cluster)
+                }
+                Ok(Response::Restoring) => {
+                    self.idle.insert(expected.member);
+                    "it is about to restore a backup".to_owned()
+                }
+                Ok(Response::Joining) => "it has --initial-cluster-state=existing".to_owned(),
+                Err(reason) => reason,
+            };
+            missing.push((other, reason));
+        }
+        if !running.is_empty() {
+            self.has_met_cluster = true;
+            return match self.plan.role {
+                Role::Restorer => Step::SkipRestore,
+                Role::Founder | Role::Joiner => self.join(running, find_own),
+            };
+        }
+        let needs_all = self.plan.rejoins;
+        match self.plan.role {
+            Role::Joiner if self.has_met_cluster => Step::Wait(Wait::Silence),
+            Role::Joiner => Step::NothingToJoin,
+            Role::Restorer => {
+                missing.retain(|(other, _)| !self.idle.contains(&MemberId(other.id)));
+                if needs_all && !missing.is_empty() {
+                    return Step::Wait(Wait::Founders { missing, needs_all });
+                }
+                Step::Restore
+            }
+            Role::Founder if founders.len() + 1 < self.needed() => {
+                Step::Wait(Wait::Founders { missing, needs_all })
+            }
+            Role::Founder => {
+                let since = *self.majority_since.get_or_insert(now);
+                if !missing.is_empty() && now < since + self.plan.patience {
+                    return Step::Wait(Wait::Briefly);
+                }
+                self.prepare(founders)
+            }
+        }
+    }
+
+    fn prepare(&mut self, asked: Vec<Founder>) -> Step {
+        let own = self.vote_on(&Request::Status);
+        let promised = asked.iter().chain([&own]).filter_map(|founder| founder.vote.promised);
+        let round = promised.map(|ballot| ballot.round).max().unwrap_or(0).saturating_add(1);
+        let ballot = Ballot { round, proposer: self.record.disk };
+        let request = Request::Prepare { cluster: self.plan.identity.cluster, ballot };
+        self.vote_on(&request);
+        let peers = self.urls_of(&asked);
+        self.phase = Phase::Prepare { ballot, asked };
+        Step::Ask { peers, request }
+    }
+
+    /// A founder counts only if it has shown the same disk twice. So all these disks were unused at one moment, between the two
+    /// requests, and none has replaced a disk that ran meanwhile.
+    fn after_prepare(&mut self, ballot: Ballot, asked: &[Founder], replies: Vec<Reply>) -> Step {
+        let mut promised = founders(replies);
+        promised.retain(|founder| asked.iter().any(|before| before.disk == founder.disk));
+        promised.retain(|founder| founder.vote.promised == Some(ballot));
+        let peers = self.urls_of(&promised);
+        let own = self.vote_on(&Request::Status);
+        if own.vote.promised != Some(ballot) || promised.len() + 1 < self.needed() {
+            return Step::Wait(Wait::Briefly);
+        }
+        promised.push(own);
+        let accepted = promised.iter().filter_map(|founder| founder.vote.accepted.as_ref());
+        let founding = match accepted.max_by_key(|(ballot, _)| *ballot) {
+            Some((_, founding)) => founding.clone(),
+            None => match self.propose(&promised) {
+                Some(founding) => founding,
+                None => return Step::Wait(Wait::OtherBackups),
+            },
+        };
+        let cluster = self.plan.identity.cluster;
+        let request = Request::Accept { cluster, ballot, founding: founding.clone() };
+        self.vote_on(&request);
+        self.phase = Phase::Accept { ballot, founding };
+        Step::Ask { peers, request }
+    }
+
+    /// A new founding. It begins with restored data if any founder has some. `None` if they have different ones, and no majority
+    /// has the same.
+    fn propose(&mut self, founders: &[Founder]) -> Option<Founding> {
+        let seeds: Vec<Seed> = founders.iter().filter_map(|founder| founder.seed).collect();
+        let needed = self.majority().min(seeds.len());
+        let is_common = |seed: &Seed| seeds.iter().filter(|other| *other == seed).count() >= needed;
+        let seed = seeds.iter().copied().find(is_common);
+        if seed.is_none() && !seeds.is_empty() {
+            return None;
+        }
+        let drawn = Origin::from_random(self.random.draw());
+        let origin = seed.and_then(|seed| seed.origin).unwrap_or(drawn);
+        let timeline = Timeline::from_random(self.random.draw());
+        let fits = |founder: &&Founder| founder.seed.is_none() || founder.seed == seed;
+        let disks = founders.iter().filter(fits).map(|it| (it.vote.identity.member, it.disk));
+        let log = LogId { origin, timeline, is_late: false };
+        Some(Founding { log, seed, disks: disks.collect() })
+    }
+
+    fn after_accept(&mut self, ballot: Ballot, founding: Founding, replies: Vec<Reply>) -> Step {
+        let mut accepted = founders(replies);
+        accepted.push(self.vote_on(&Request::Status));
+        accepted.retain(|founder| founder.vote.has_accepted(ballot));
+        let own = self.plan.identity;
+        let is_replaced = founding.disks.get(&own.member).is_some_and(|it| *it != self.record.disk);
+        // An empty founder of a restored cluster needs a snapshot, and a lost disk needs a leader. Both join once the others run.
+        if accepted.len() < self.majority() || is_replaced {
+            return Step::Wait(Wait::Briefly);
+        }
+        if founding.seed != self.record.seed {
+            let is_restored = self.record.seed.is_some();
+            return Step::Wait(if is_restored { Wait::OtherBackups } else { Wait::Briefly });
+        }
+        let card = Card { log: Some(founding.log), disks: founding.disks.clone() };
+        self.record.admit(card, Some(founding));
+        Step::Admitted(Admitted { identity: own, running: None })
+    }
+
+    fn urls_of(&self, founders: &[Founder]) -> Vec<Vec<String>> {
+        let is_among = |other: &&InitialMember| {
+            founders.iter().any(|founder| founder.vote.identity.member.0 == other.id)
+        };
+        self.others().filter(is_among).map(|other| other.peer_urls.clone()).collect()
+    }
+}
+
+/// The founders among `replies`, each once.
+fn founders(replies: Vec<Reply>) -> Vec<Founder> {
+    let mut founders: Vec<Founder> = Vec::new();
+    for reply in replies {
+        if let Ok(Response::Founder(founder)) = reply
+            && founders.iter().all(|other| other.disk != founder.disk)
+        {
+            founders.push(founder);
+        }
+    }
+    founders
+}

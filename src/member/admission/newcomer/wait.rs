@@ -1,0 +1,71 @@
+//! Why a newcomer waits, in words for the log.
+
+use std::fmt;
+
+use urd_base::identity::InitialMember;
+use urd_base::ids::ClusterId;
+
+/// Scripts search etcd's log for these words.
+const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
+
+/// Why an attempt has ended without a decision.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Wait {
+    /// Another founder proposes at the same time, or one is about to run.
+    Briefly,
+    /// Too few founders take part. Each missing one comes with the reason.
+    Founders { missing: Vec<(InitialMember, String)>, needs_all: bool },
+    /// The founders were restored from different backups.
+    OtherBackups,
+    /// The running members have different logs, and not exactly one of these has a leader.
+    Histories,
+    /// The running members have joined, and wait for their data.
+    Snapshot,
+    /// The members that ran do not respond any more.
+    Silence,
+}
+
+pub(super) fn other_cluster(cluster: ClusterId) -> String {
+    format!(
+        "{CLUSTER_MISMATCH}: its cluster is {cluster}, so its --initial-cluster or its token differs"
+    )
+}
+
+impl Wait {
+    /// etcd's error text, if a founder is missing because it belongs to another cluster.
+    #[must_use]
+    pub fn cluster_mismatch(&self) -> Option<&'static str> {
+        let Self::Founders { missing, .. } = self else { return None };
+        let is_found = missing.iter().any(|(_, reason)| reason.starts_with(CLUSTER_MISMATCH));
+        is_found.then_some(CLUSTER_MISMATCH)
+    }
+}
+
+impl fmt::Display for Wait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Briefly => f.write_str("the founders of the cluster have not agreed yet"),
+            Self::Founders { missing, needs_all } => {
+                f.write_str(match needs_all {
+                    true => {
+                        "with --auto-rejoin a new cluster needs all members of --initial-cluster, since a silent one may have data"
+                    }
+                    false => "a new cluster needs a majority of the members of --initial-cluster",
+                })?;
+                for (member, reason) in missing {
+                    let urls = member.peer_urls.join(",");
+                    write!(f, "; {} at {urls} is missing ({reason})", member.name)?;
+                }
+                Ok(())
+            }
+            Self::OtherBackups => f.write_str(
+                "the members were restored from different backups, or with different --bump-revision: restore all from the same one",
+            ),
+            Self::Histories => f.write_str(
+                "the running members have different histories: stop those whose data shall not count. See docs/repair.md",
+            ),
+            Self::Silence => f.write_str("no other member responds any more"),
+            Self::Snapshot => f.write_str("the members that respond have no data yet"),
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! What a data directory knows about itself and its peers, apart from its store.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use urd_base::history::{DiskId, LogId};
+use urd_base::ids::MemberId;
+use urd_store::Store;
+use urd_store::history::{Recorded, Seed};
+
+use super::card::Card;
+use super::founding::{Founding, Vote};
+
+/// The identity of a data directory. After each change its owner must store it durably, before anything else depends on it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskRecord {
+    pub disk: DiskId,
+    /// `None` before the member is admitted, and until a cluster of an earlier release has got its history.
+    pub log: Option<LogId>,
+    /// The disks of the members that this one has met, or that its store records. Removed members stay.
+    pub disks: BTreeMap<MemberId, DiskId>,
+    /// Describes the restored data in this directory, until its member is admitted.
+    pub seed: Option<Seed>,
+    /// How `log` began, if founders have agreed on it.
+    pub founding: Option<Founding>,
+    /// This founder's part in that agreement, until its member first runs.
+    pub vote: Option<Vote>,
+}
+
+impl DiskRecord {
+    /// The record of an empty directory, or of one that an earlier release has used.
+    #[must_use]
+    pub fn new(disk: DiskId) -> Self {
+        Self { disk, log: None, disks: BTreeMap::new(), seed: None, founding: None, vote: None }
+    }
+
+    /// The record of a directory whose store was restored from a backup. Reads the whole store.
+    #[must_use]
+    pub fn of_restored(disk: DiskId, store: &Store) -> Self {
+        Self { seed: Some(store.view().seed()), ..Self::new(disk) }
+    }
+
+    /// The record with which a start without a member goes on, if the directory has `stored`. `unused` is a random id.
+    #[must_use]
+    pub fn of_first_start(stored: Option<Self>, unused: DiskId) -> Self {
+        match stored {
+            Some(stored) if stored.vote.is_some() && stored.seed.is_none() => stored,
+            // Any other record is left over from a member whose data are gone.
+            _ => Self::new(unused),
+        }
+    }
+
+    /// The record with which the member `own` runs, after it has opened a store with `recorded`. `unused` is a random id.
+    #[must_use]
+    pub fn of_running(
+        stored: Option<Self>,
+        own: MemberId,
+        recorded: &Recorded,
+        unused: DiskId,
+    ) -> Self {
+        // Without a record, the directory is of an earlier release, or has lost only the record. Then its store knows the disk.
+        let disk = recorded.disks.get(&own).copied().unwrap_or(unused);
+        let mut record = stored.unwrap_or_else(|| Self::new(disk));
+        record.vote = None;
+        record.learn(recorded);
+        record
+    }
+
+    /// Binds the directory to a log. The vote stays, for the case that this start is interrupted.
+    pub(super) fn admit(&mut self, card: Card, founding: Option<Founding>) {
+        self.log = card.log;
+        self.disks = card.disks;
+        self.founding = founding;
+        self.seed = None;
+    }
+
+    /// The card that the member `own` shows to its peers.
+    #[must_use]
+    pub fn card(&self, own: MemberId) -> Card {
+        let mut disks = self.disks.clone();
+        disks.insert(own, self.disk);
+        Card { log: self.log, disks }
+    }
+
+    /// Records the disk that `peer` has shown, unless one is known. The cards of both members must agree.
+    pub fn meet(&mut self, peer: MemberId, card: &Card) {
+        if let Some(disk) = card.disks.get(&peer) {
+            self.disks.entry(peer).or_insert(*disk);
+        }
+    }
+
+    /// Takes over what the member's store records. The store wins, since a majority has its entries.
+    pub fn learn(&mut self, recorded: &Recorded) {
+        let Some(log) = recorded.log else { return };
+        let is_next_log = self.log.is_some_and(|own| own != log) || self.seed.is_some();
+        if is_next_log {
+            // `--force-new-cluster` has begun another log, in which the former members never were.
+            *self = Self::new(self.disk);
+        }
+        self.log = Some(log);
+        self.disks.extend(&recorded.disks);
+    }
+
+    /// Gives the first state of a founded cluster its history. Any other store stays as it is.
+    pub fn found(&self, store: &mut Store) {
+        let is_first_state = !store.members().is_empty() && store.members().log().is_none();
+        if let Some(founding) = &self.founding
+            && is_first_state
+        {
+            store.found(founding.log);
+        }
+    }
+}

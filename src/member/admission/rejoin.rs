@@ -1,0 +1,154 @@
+//! The leader's side of `--auto-rejoin`: replaces a member that has lost its disk, or records the first disk of a member.
+//!
+//! One entry removes the former member, and adds a learner with its peer URLs and the new disk. So a kill at any moment leaves
+//! either of the two, and the newcomer finds itself by its disk. The learner promotes itself if the former member was a voter.
+//!
+//! The request needs no membership. So the leader must have the flag too, and it adds no address that the cluster did not have.
+
+use urd_base::history::DiskId;
+use urd_base::identity::added_member_id;
+use urd_base::ids::MemberId;
+use urd_base::url::{self, Url};
+use urd_base::version::Feature;
+use urd_store::command::MemberAdd;
+use urd_store::history::Identify;
+use urd_store::members::{Member, Members, is_started};
+
+use super::card::Card;
+
+/// A newcomer's request to the leader. Its first three fields are those of `Member`, which earlier releases send and expect.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct RejoinRequest {
+    /// The member that the newcomer has found with its peer URLs, or 0. A request that arrives late replaces no successor.
+    #[prost(uint64, tag = "1")]
+    pub member: u64,
+    #[prost(string, tag = "2")]
+    pub name: String,
+    #[prost(string, repeated, tag = "3")]
+    pub peer_urls: Vec<String>,
+    /// The newcomer's disk. 0 if it runs an earlier release.
+    #[prost(fixed64, tag = "2001")]
+    pub disk: u64,
+    /// No member that responds knows a disk of `member`, and the newcomer asks for that id.
+    #[prost(bool, tag = "2002")]
+    pub is_first_disk: bool,
+}
+
+/// What the leader must propose.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Change {
+    /// The disk of a member that has had none.
+    Record(Identify),
+    Replace(MemberAdd),
+    /// Below `Feature::Histories`: remove the member, and then add the learner.
+    RemoveAndAdd(MemberId, MemberAdd),
+    /// No member has the newcomer's peer URLs.
+    Vacant,
+    /// Below `Feature::Histories`: the learner was added, and waits for the newcomer.
+    Nothing,
+}
+
+/// What a member knows when a [`RejoinRequest`] arrives.
+pub struct Leader<'a> {
+    pub own: MemberId,
+    pub leads: bool,
+    /// Whether this member has `--auto-rejoin`.
+    pub rejoins: bool,
+    pub members: &'a Members,
+    pub card: &'a Card,
+    /// The other members that this one is connected with.
+    pub connected: &'a [MemberId],
+    pub unix_seconds: u64,
+}
+
+impl Leader<'_> {
+    /// Decides on a request.
+    ///
+    /// # Errors
+    /// The reason to refuse it now.
+    pub fn decide(&self, request: &RejoinRequest) -> Result<Change, String> {
+        if !self.leads {
+            return Err("it does not lead".to_owned());
+        }
+        let Some(former) = with_urls(self.members.iter(), &request.peer_urls) else {
+            return Ok(Change::Vacant);
+        };
+        let id = MemberId(former.id);
+        if request.member != 0 && request.member != former.id {
+            return Err(format!("member {id} has these peer URLs now"));
+        }
+        let has_disk = self.card.disks.contains_key(&id);
+        if request.is_first_disk {
+            return self.record(id, request.disk, has_disk);
+        }
+        if !self.rejoins {
+            return Err("it runs without --auto-rejoin".to_owned());
+        }
+        if request.member == 0 && (request.disk != 0 || !is_started(former)) {
+            return Ok(Change::Nothing);
+        }
+        self.check(former, &request.name)?;
+        let mut peer_urls = former.peer_ur_ls.clone();
+        peer_urls.sort_unstable();
+        let add = MemberAdd {
+            id: added_member_id(&peer_urls, self.unix_seconds).0,
+            peer_urls,
+            is_learner: true,
+            learners_max: self.members.len() as u64 + 1,
+            auto_promotes: !former.is_learner || former.urd_auto_promote,
+            ..MemberAdd::default()
+        };
+        if add.id == former.id {
+            return Err("it has added this member less than a second ago".to_owned());
+        }
+        if !self.members.version().has(Feature::Histories) {
+            return Ok(Change::RemoveAndAdd(id, add));
+        }
+        Ok(Change::Replace(MemberAdd { replaces: former.id, disk: request.disk, ..add }))
+    }
+
+    fn record(&self, id: MemberId, disk: u64, has_disk: bool) -> Result<Change, String> {
+        let disk = DiskId::unless_zero(disk).ok_or("the request names no disk")?;
+        if has_disk {
+            return Err(format!("it knows a disk of member {id}"));
+        }
+        if !self.members.version().has(Feature::Histories) {
+            return Err("the cluster version is too low to record a disk".to_owned());
+        }
+        Ok(Change::Record(Identify::default().with_disks([(id, disk)])))
+    }
+
+    fn check(&self, former: &Member, name: &str) -> Result<(), String> {
+        let id = MemberId(former.id);
+        let voters = self.members.conf().0;
+        let is_up = |voter: &&MemberId| **voter == self.own || self.connected.contains(voter);
+        if is_started(former) && former.name != name {
+            return Err(format!("the member with these peer URLs has the name {}", former.name));
+        }
+        if id == self.own || self.connected.contains(&id) {
+            return Err(format!("the former member {id} still answers"));
+        }
+        if voters.iter().filter(is_up).count() <= voters.len() / 2 {
+            return Err("too few other members are connected".to_owned());
+        }
+        if !self.members.version().has(Feature::AutoPromotion) {
+            return Err(
+                "the cluster version is too low: use `member remove` and `member add`".to_owned()
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Finds the member whose peer URLs are `urls`.
+pub(super) fn with_urls<'a>(
+    mut members: impl Iterator<Item = &'a Member>,
+    urls: &[String],
+) -> Option<&'a Member> {
+    let parse = |texts: &[String]| -> Vec<Url> {
+        texts.iter().filter_map(|text| Url::parse(text).ok()).collect()
+    };
+    let urls = parse(urls);
+    members
+        .find(|member| !urls.is_empty() && url::are_equivalent(&parse(&member.peer_ur_ls), &urls))
+}

@@ -1,0 +1,36 @@
+//! The part of the handshake in which two members compare their [cards](Card).
+
+use std::pin::Pin;
+use std::rc::Rc;
+
+use urd_base::ids::MemberId;
+use urd_member::admission::Card;
+
+/// Completes when a peer's disk is durable, or with the reason why it is not.
+pub type Stored = Pin<Box<dyn Future<Output = Result<(), String>>>>;
+
+/// What this member knows of its log and of the members' disks.
+pub trait Records {
+    fn card(&self) -> Card;
+
+    /// Records the disk of `peer`, whose card agrees with this member's. The next [`Records::card`] has it.
+    fn meet(self: Rc<Self>, peer: MemberId, card: &Card) -> Stored;
+
+    /// A handshake has shown that this member and `peer` must not exchange messages.
+    fn conflict(&self, peer: MemberId, explanation: &str);
+}
+
+/// The records of a process that knows no log and no disk, and keeps none.
+pub struct Anonymous;
+
+impl Records for Anonymous {
+    fn card(&self) -> Card {
+        Card::default()
+    }
+
+    fn meet(self: Rc<Self>, _: MemberId, _: &Card) -> Stored {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn conflict(&self, _: MemberId, _: &str) {}
+}

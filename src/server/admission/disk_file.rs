@@ -1,0 +1,138 @@
+//! The file `disk`, with the [`DiskRecord`] of a data directory, and its twin `disk.copy`.
+//!
+//! The first line is JSON, `{"format":1,"record":{…}}`, and the second one that line's CRC-32. A member that loses the record
+//! counts as another disk, so there are two files. Either is enough.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+use urd_base::history::DiskId;
+use urd_base::random;
+use urd_member::admission::DiskRecord;
+use urd_store::Store;
+
+use crate::server::data_dir::{self, DataDirError, io_error};
+
+/// In the order in which they are written and read.
+const NAMES: [&str; 2] = ["disk", "disk.copy"];
+const FORMAT: u32 = 1;
+
+#[derive(Serialize, Deserialize)]
+struct Contents<R> {
+    format: u32,
+    record: R,
+}
+
+/// Reads the record in the directory `state`. `None` if no file has one.
+///
+/// # Errors
+/// A file cannot be read, or a newer release has written it.
+pub fn read(state: &Path) -> Result<Option<DiskRecord>, DataDirError> {
+    for name in NAMES {
+        let path = state.join(name);
+        let bytes = match fs::read(&path) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            Err(source) => return Err(io_error("read", &path, source)),
+        };
+        if let Some(Contents { format, .. }) = decode::<serde::de::IgnoredAny>(&bytes)
+            && format > FORMAT
+        {
+            return Err(DataDirError::Newer { path, found: format.into(), known: FORMAT });
+        }
+        match decode(&bytes) {
+            Some(contents) => return Ok(Some(contents.record)),
+            None => tracing::warn!("{} is damaged", path.display()),
+        }
+    }
+    Ok(None)
+}
+
+/// Makes `record` durable in the directory `state`. Writes only the files that differ.
+///
+/// # Errors
+/// For example, the disk is full.
+pub fn write(state: &Path, record: &DiskRecord) -> Result<(), DataDirError> {
+    let bytes = encode(record);
+    for name in NAMES {
+        if !fs::read(state.join(name)).is_ok_and(|found| found == bytes) {
+            data_dir::make_private(state)?;
+            data_dir::replace(state, name, &bytes)?;
+        }
+    }
+    Ok(())
+}
+
+/// Writes the record of a new directory whose `store` was restored from a backup.
+///
+/// # Errors
+/// For example, the disk is full.
+pub fn write_restored(state: &Path, store: &Store) -> Result<(), DataDirError> {
+    write(state, &DiskRecord::of_restored(draw_id(state)?, store))
+}
+
+/// A random id for the directory `state`.
+pub(in crate::server) fn draw_id(state: &Path) -> Result<DiskId, DataDirError> {
+    let drawn = random::unpredictable().map(DiskId::from_random);
+    drawn.map_err(|source| io_error("get a random number for", state, source))
+}
+
+fn encode(record: &DiskRecord) -> Vec<u8> {
+    let contents = Contents { format: FORMAT, record };
+    let line = serde_json::to_string(&contents).expect("invariant: numbers and maps are JSON");
+    format!("{line}\n{:08x}\n", crc32fast::hash(line.as_bytes())).into_bytes()
+}
+
+fn decode<R: for<'a> Deserialize<'a>>(bytes: &[u8]) -> Option<Contents<R>> {
+    let (line, checksum) = str::from_utf8(bytes).ok()?.split_once('\n')?;
+    if checksum != format!("{:08x}\n", crc32fast::hash(line.as_bytes())) {
+        return None;
+    }
+    serde_json::from_str(line).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use urd_base::ids::MemberId;
+
+    use super::*;
+
+    fn record() -> DiskRecord {
+        let mut record = DiskRecord::new(DiskId(u64::MAX));
+        record.disks.insert(MemberId(u64::MAX - 1), DiskId(3));
+        record
+    }
+
+    #[test]
+    fn either_file_has_the_record_and_a_write_mends_the_other() {
+        let directory = tempfile::tempdir().unwrap();
+        let state = directory.path();
+        assert_eq!(read(state).unwrap(), None);
+        write(state, &record()).unwrap();
+        let whole = fs::read(state.join(NAMES[0])).unwrap();
+        for name in NAMES {
+            for at in 0..whole.len() {
+                let mut flipped = whole.clone();
+                flipped[at] ^= 1;
+                fs::write(state.join(name), flipped).unwrap();
+                assert_eq!(read(state).unwrap(), Some(record()), "{name} at {at}");
+            }
+            fs::remove_file(state.join(name)).unwrap();
+            assert_eq!(read(state).unwrap(), Some(record()));
+            write(state, &record()).unwrap();
+            assert_eq!(fs::read(state.join(name)).unwrap(), whole);
+        }
+    }
+
+    #[test]
+    fn a_newer_format_is_reported() {
+        let directory = tempfile::tempdir().unwrap();
+        let line = r#"{"format":2,"record":"other"}"#;
+        let text = format!("{line}\n{:08x}\n", crc32fast::hash(line.as_bytes()));
+        fs::write(directory.path().join(NAMES[0]), text).unwrap();
+        let error = read(directory.path()).unwrap_err().to_string();
+        assert!(error.contains("format 2") && error.ends_with("delete nothing"), "{error}");
+    }
+}

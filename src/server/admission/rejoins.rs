@@ -1,0 +1,114 @@
+//! Serves the requests of `--auto-rejoin`: proposes what the [leader decides](urd_member::admission::rejoin).
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+
+use bytes::Bytes;
+use prost::Message as _;
+use tokio::sync::{Mutex, oneshot};
+use urd_base::ids::MemberId;
+use urd_member::admission::rejoin::{Change, Leader, RejoinRequest};
+use urd_proto::etcdserverpb::MemberRemoveRequest;
+use urd_store::command::{BatchBuilder, Command, Kind, MemberAdd};
+
+use super::roster::Roster;
+use crate::api::node::{Log, State, Tasks};
+use crate::peer::{Records, Transport};
+use crate::rpc::reply::callback;
+use crate::server::shard::Shard;
+use crate::server::start::member_list;
+
+/// The leader's side of `--auto-rejoin`.
+pub struct Rejoins {
+    shard: Rc<Shard>,
+    roster: Rc<Roster>,
+    /// Whether this member has `--auto-rejoin`. Without it, it only records a member's first disk.
+    replaces: bool,
+    pub transport: OnceCell<Weak<Transport>>,
+    /// Below `Feature::Histories`: the learners for the members that this leader has removed, by their peer URLs.
+    to_add: RefCell<BTreeMap<Vec<String>, MemberAdd>>,
+    turn: Mutex<()>,
+}
+
+impl Rejoins {
+    pub fn new(shard: &Rc<Shard>, roster: &Rc<Roster>, replaces: bool) -> Self {
+        Self {
+            shard: Rc::clone(shard),
+            roster: Rc::clone(roster),
+            replaces,
+            transport: OnceCell::new(),
+            to_add: RefCell::default(),
+            turn: Mutex::new(()),
+        }
+    }
+
+    /// Handles a newcomer's request. Returns the list of members after the change, or the reason for refusing it.
+    pub async fn respond(self: Rc<Self>, body: Bytes) -> Result<Bytes, String> {
+        let _turn = self.turn.try_lock().map_err(|_| "it replaces a member now")?;
+        let mut request = RejoinRequest::decode(body).map_err(|error| error.to_string())?;
+        request.peer_urls.sort_unstable();
+        let warn = |former: u64| {
+            let member = MemberId(former);
+            tracing::warn!(%member, new.name = request.name, "replacing a member that has lost its data");
+        };
+        match self.decide(&request)? {
+            Change::Nothing => {}
+            Change::Record(disk) => self.propose(&Command::Identify(disk)).await?,
+            Change::Replace(add) => {
+                warn(add.replaces);
+                self.propose(&Command::MemberAdd(add)).await?;
+            }
+            Change::RemoveAndAdd(MemberId(id), add) => {
+                warn(id);
+                self.to_add.borrow_mut().insert(request.peer_urls.clone(), add);
+                self.propose(&Command::MemberRemove(MemberRemoveRequest { id })).await?;
+                self.add_again(&request.peer_urls).await?;
+            }
+            Change::Vacant => self.add_again(&request.peer_urls).await?,
+        }
+        let members = self.shard.published().view.members().to_vec();
+        Ok(member_list::response(self.shard.state().identity.cluster, members))
+    }
+
+    fn decide(&self, request: &RejoinRequest) -> Result<Change, String> {
+        let published = self.shard.published();
+        let own = self.shard.state().identity.member;
+        let transport = self.transport.get().and_then(Weak::upgrade).ok_or("it is stopping")?;
+        let members = published.view.members();
+        let ids = members.iter().map(|member| MemberId(member.id));
+        let connected: Vec<MemberId> = ids.filter(|id| transport.answers(*id)).collect();
+        let leader = Leader {
+            own,
+            leads: published.leader == Some(own),
+            rejoins: self.replaces,
+            members,
+            card: &self.roster.card(),
+            connected: &connected,
+            unix_seconds: self.shard.unix_seconds(),
+        };
+        leader.decide(request)
+    }
+
+    async fn add_again(&self, peer_urls: &[String]) -> Result<(), String> {
+        let add = self.to_add.borrow().get(peer_urls).cloned();
+        let add = add.ok_or("no member has these peer URLs: add it with `member add`")?;
+        self.propose(&Command::MemberAdd(add)).await?;
+        self.to_add.borrow_mut().remove(peer_urls);
+        Ok(())
+    }
+
+    async fn propose(&self, command: &Command) -> Result<(), String> {
+        let (sender, response) = oneshot::channel();
+        let reply = callback(move |it| drop(sender.send(it)));
+        if let Command::Identify(request) = command {
+            self.shard.propose(Kind::Identify, &request.encode_to_vec().into(), reply);
+        } else {
+            let mut batch = BatchBuilder::default();
+            batch.append_command(command);
+            self.shard.reconfigure(batch.finish(), reply);
+        }
+        let response = response.await.map_err(|_| "it is stopping")?;
+        response.map(drop).map_err(|status| status.message.to_string())
+    }
+}

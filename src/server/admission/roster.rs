@@ -1,0 +1,93 @@
+//! The [`DiskRecord`] of a running member: gives the transport its card, and stores each new disk before the peer is heard.
+
+use std::cell::RefCell;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use tokio::sync::Mutex;
+use urd_base::history::DiskId;
+use urd_base::ids::MemberId;
+use urd_member::admission::{Card, DiskRecord};
+use urd_runtime as runtime;
+use urd_store::history::Recorded;
+
+use super::disk_file;
+use crate::api::conflicts::Conflicts;
+use crate::peer::{Records, Stored};
+
+pub struct Roster {
+    own: MemberId,
+    state_dir: PathBuf,
+    record: RefCell<DiskRecord>,
+    /// The record as the files have it.
+    durable: RefCell<DiskRecord>,
+    /// Held while the files are written.
+    writing: Mutex<()>,
+    conflicts: Arc<Conflicts>,
+}
+
+impl Roster {
+    /// `record` must be durable in `state_dir`.
+    pub fn new(
+        own: MemberId,
+        state_dir: PathBuf,
+        record: DiskRecord,
+        conflicts: Arc<Conflicts>,
+    ) -> Rc<Self> {
+        let durable = RefCell::new(record.clone());
+        let record = RefCell::new(record);
+        Rc::new(Self { own, state_dir, record, durable, writing: Mutex::new(()), conflicts })
+    }
+
+    pub fn record(&self) -> DiskRecord {
+        self.record.borrow().clone()
+    }
+
+    pub fn disk_of(&self, member: MemberId) -> Option<DiskId> {
+        let record = self.record.borrow();
+        if member == self.own { Some(record.disk) } else { record.disks.get(&member).copied() }
+    }
+
+    /// Takes over what the store records, and stores it in the background. Nothing waits for that: the log has it, too.
+    pub fn learn(self: &Rc<Self>, recorded: &Recorded) {
+        self.record.borrow_mut().learn(recorded);
+        let roster = Rc::clone(self);
+        runtime::spawn_local(async move {
+            if let Err(error) = roster.store().await {
+                tracing::warn!("{error}");
+            }
+        })
+        .detach();
+    }
+
+    async fn store(&self) -> Result<(), String> {
+        let _writing = self.writing.lock().await;
+        let record = self.record();
+        if record == *self.durable.borrow() {
+            return Ok(());
+        }
+        let state_dir = self.state_dir.clone();
+        let write = move || disk_file::write(&state_dir, &record).map(|()| record);
+        let written = runtime::spawn_blocking(write).await.map_err(|error| error.to_string())?;
+        self.durable.replace(written);
+        Ok(())
+    }
+}
+
+impl Records for Roster {
+    fn card(&self) -> Card {
+        self.record.borrow().card(self.own)
+    }
+
+    fn meet(self: Rc<Self>, peer: MemberId, card: &Card) -> Stored {
+        self.conflicts.end(peer);
+        self.record.borrow_mut().meet(peer, card);
+        let is_durable = self.durable.borrow().disks.get(&peer).copied() == self.disk_of(peer);
+        Box::pin(async move { if is_durable { Ok(()) } else { self.store().await } })
+    }
+
+    fn conflict(&self, peer: MemberId, explanation: &str) {
+        self.conflicts.report(peer, explanation);
+    }
+}

@@ -1,0 +1,350 @@
+//! Runs a [`Newcomer`] at a start: opens the peer port, sends its requests, and stores its record, until it has decided.
+//!
+//! No shard exists yet, so the record is written with blocking calls. That also keeps a response from overtaking the write.
+
+use std::cell::RefCell;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use prost::Message as _;
+use raft::eraftpb::Message;
+use urd_base::ids::MemberId;
+use urd_base::random;
+use urd_client::tls::Identity;
+use urd_config::Config;
+use urd_member::admission::rejoin::RejoinRequest;
+use urd_member::admission::{
+    Admitted, DiskRecord, Newcomer, Plan, Reply, Request, Response, Role, Running, Step, Wait,
+};
+use urd_member::peer_request::Kind;
+use urd_runtime as runtime;
+
+use super::{disk_file, wire};
+use crate::peer::{Anonymous, Handler, Refusal, ResponseFuture, SnapshotReader, Transport};
+use crate::server::data_dir::DataDirError;
+use crate::server::error::RunError;
+use crate::server::listeners::certificates::Certificates;
+use crate::server::listeners::listen::{Listeners, Listening};
+use crate::server::listeners::peer_port;
+use crate::server::start::member_list::MemberList;
+use crate::server::start::resolver::Resolver;
+use crate::server::start::{bootstrap, discovery, options};
+use crate::system::executor;
+use crate::system::service_manager::ServiceManager;
+use crate::system::stop::{POLL_INTERVAL, Stop};
+
+const STATUS: &str = "asking the other members of the cluster";
+/// The pause between two attempts grows from the first of these to the second.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// Time before the first warning: the members of a new cluster rarely start at the same moment.
+const WARNING_DELAY: Duration = Duration::from_secs(1);
+/// A warning is repeated after this time, and a different one follows after a sixth of it.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The parts of a start that a session needs.
+#[derive(Clone, Copy)]
+pub struct Start<'a> {
+    pub certificates: &'a Certificates,
+    pub cpus: &'a [usize],
+    pub stop: &'a Stop,
+    pub manager: &'a ServiceManager,
+}
+
+/// How a session has ended.
+pub enum Decision {
+    /// The caller must store the record before the member runs.
+    Admitted(Admitted, Box<DiskRecord>),
+    /// For a restorer: whether the cluster runs.
+    Runs(bool),
+}
+
+/// The plan of an empty directory, from the flags.
+pub fn plan(config: &Config, role: Role) -> Plan {
+    Plan {
+        identity: config.identity(),
+        founders: config.initial_members(),
+        role,
+        rejoins: config.auto_rejoin,
+        patience: config.election_timeout,
+    }
+}
+
+/// Whether the cluster runs, for a member that would restore a backup otherwise. With `--auto-rejoin`, waits for all founders.
+///
+/// # Errors
+/// A port fails, or a signal has arrived.
+pub fn cluster_runs(config: &Config, start: Start<'_>) -> Result<bool, RunError> {
+    let record = DiskRecord::new(disk_file::draw_id(&config.state_dir())?);
+    let decision = run(config, plan(config, Role::Restorer), record, start)?;
+    Ok(!matches!(decision, Decision::Runs(false)))
+}
+
+/// Runs attempts until one decides.
+///
+/// # Errors
+/// The member must not join, a port or the directory fails, or a signal has arrived.
+pub fn run(
+    config: &Config,
+    plan: Plan,
+    record: DiskRecord,
+    start: Start<'_>,
+) -> Result<Decision, RunError> {
+    let Start { certificates, cpus, stop, manager } = start;
+    let is_alone = plan.founders.len() == 1;
+    let random = random::unpredictable().map_err(RunError::Random)?;
+    let newcomer = Newcomer::new(plan, record, random);
+    let session = Session {
+        config: config.clone(),
+        certificate: Arc::clone(&certificates.peer),
+        stop: stop.clone(),
+    };
+    if is_alone {
+        return session.decide_alone(newcomer);
+    }
+    // Try all ports, so that a member which cannot serve takes no part.
+    let listeners = Listeners::open(config, Vec::new(), certificates, stop)?.peers;
+    tracing::info!("asking the other members for the members of the cluster");
+    let (sender, ended) = mpsc::channel();
+    let body = move || async move { drop(sender.send(session.run(newcomer, listeners).await)) };
+    let thread = executor::spawn("urd-admission", cpus[0], stop, || {}, body)?;
+    loop {
+        match ended.recv_timeout(POLL_INTERVAL) {
+            Ok(ended) => return executor::join(thread).map_err(RunError::from).and(ended),
+            Err(RecvTimeoutError::Disconnected) => return Err(RunError::Stopped),
+            Err(RecvTimeoutError::Timeout) => stop.check()?,
+        }
+        manager.starting(STATUS);
+    }
+}
+
+#[derive(Clone)]
+struct Session {
+    config: Config,
+    certificate: Arc<Identity>,
+    stop: Stop,
+}
+
+impl Session {
+    /// A sole founder has nobody to ask, so it needs no executor and stores no vote.
+    fn decide_alone(&self, mut newcomer: Newcomer) -> Result<Decision, RunError> {
+        let mut step = newcomer.begin();
+        while let Step::Ask { .. } = step {
+            step = newcomer.receive(Vec::new(), Duration::ZERO, |_| None);
+        }
+        match step {
+            Step::Admitted(admitted) => {
+                Ok(Decision::Admitted(admitted, Box::new(newcomer.record().clone())))
+            }
+            Step::Restore => Ok(Decision::Runs(false)),
+            _ => Err(RunError::NothingToJoin { reasons: String::new() }),
+        }
+    }
+
+    async fn run(
+        self,
+        newcomer: Newcomer,
+        listeners: Vec<Listening>,
+    ) -> Result<Decision, RunError> {
+        let service = Rc::new(Service {
+            newcomer: RefCell::new(newcomer),
+            state_dir: self.config.state_dir(),
+        });
+        let ids = (self.config.identity().cluster, MemberId(0));
+        let options = options::peer(&self.config, ids, 0, &self.certificate);
+        let transport = Transport::start(options, Rc::clone(&service) as _, Rc::new(Anonymous));
+        let accepting = peer_port::accept_all(listeners, &transport, None);
+        let decided = self.decide(&service).await;
+        peer_port::finish(accepting).await;
+        decided
+    }
+
+    async fn decide(&self, service: &Service) -> Result<Decision, RunError> {
+        let begun = Instant::now();
+        let mut warnings = Warnings { at: begun + WARNING_DELAY, last: None };
+        let mut step = service.newcomer.borrow_mut().begin();
+        // Why `--initial-cluster` does not fit the running cluster, and why peers did not respond.
+        let mut misfit = None;
+        let mut silence = Vec::new();
+        loop {
+            match step {
+                Step::Ask { peers, request } => {
+                    if request != Request::Status {
+                        service.store()?;
+                    }
+                    let replies = self.ask(peers, &request).await;
+                    silence = replies.iter().filter_map(|reply| reply.clone().err()).collect();
+                    let find_own = |running: &Running| {
+                        self.find_own(running).map_err(|error| misfit = Some(error)).ok()
+                    };
+                    step =
+                        service.newcomer.borrow_mut().receive(replies, begun.elapsed(), find_own);
+                    continue;
+                }
+                Step::Rejoin { peers, request } => {
+                    service.store()?;
+                    if let Err(reasons) = self.ask_leader(&peers, &request).await {
+                        let text = format!(
+                            "--auto-rejoin cannot replace the former member yet: {reasons}"
+                        );
+                        if warnings.is_due(&text) {
+                            tracing::warn!("{text}");
+                        }
+                    }
+                }
+                Step::Wait(wait) => self.warn(&wait, &mut warnings),
+                Step::Admitted(admitted) => {
+                    let record = Box::new(service.newcomer.borrow().record().clone());
+                    return Ok(Decision::Admitted(admitted, record));
+                }
+                Step::Restore => return Ok(Decision::Runs(false)),
+                Step::SkipRestore => return Ok(Decision::Runs(true)),
+                Step::NothingToJoin => {
+                    let reasons = silence.join("; ");
+                    return Err(discovery::silence(
+                        &self.config,
+                        reasons,
+                        &self.certificate,
+                        &self.stop,
+                    ));
+                }
+                Step::Known(member) => return Err(RunError::AlreadyBootstrapped(member)),
+                Step::Unknown(running) => {
+                    let cluster = list(&running).to_string();
+                    return Err(misfit.unwrap_or(RunError::NotAMember { cluster }));
+                }
+            }
+            let pause = (begun.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX);
+            // Two founders that pause alike would interrupt each other's attempts again.
+            runtime::sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
+            step = service.newcomer.borrow_mut().begin();
+        }
+    }
+
+    async fn ask(&self, peers: Vec<Vec<String>>, request: &Request) -> Vec<Reply> {
+        let start = |urls: Vec<String>| {
+            let request = request.clone();
+            let certificate = Arc::clone(&self.certificate);
+            runtime::spawn_local(async move { wire::ask(&urls, &request, &certificate).await })
+        };
+        let asking: Vec<_> = peers.into_iter().map(start).collect();
+        let mut replies = Vec::new();
+        for reply in asking {
+            replies.push(reply.await);
+        }
+        replies
+    }
+
+    /// Sends `request` to one peer after another, until one grants it. If none does, returns their reasons.
+    async fn ask_leader(
+        &self,
+        peers: &[Vec<String>],
+        request: &RejoinRequest,
+    ) -> Result<(), String> {
+        let mut reasons = Vec::new();
+        for urls in peers {
+            match wire::send(urls, Kind::Rejoin, request.encode_to_vec().into(), &self.certificate)
+                .await
+            {
+                Ok(_) => return Ok(()),
+                Err(reason) => reasons.push(format!("{}: {reason}", urls.join(","))),
+            }
+        }
+        Err(reasons.join("; "))
+    }
+
+    fn find_own(&self, running: &Running) -> Result<MemberId, RunError> {
+        bootstrap::find_own(&list(running), &self.config, &Resolver::new(&self.stop))
+    }
+
+    fn warn(&self, wait: &Wait, warnings: &mut Warnings) {
+        let is_first = warnings.last.is_none();
+        let text = format!("this member waits: {wait}");
+        if *wait == Wait::Briefly || !warnings.is_due(&text) {
+            return;
+        }
+        tracing::warn!(error = wait.cluster_mismatch(), "{text}");
+        if is_first {
+            // A peer that still runs etcd may be the next one to change to Urd, so this is only a warning.
+            let Self { config, certificate, stop } = self.clone();
+            let look = move || {
+                let error = discovery::silence(&config, String::new(), &certificate, &stop);
+                if matches!(error, RunError::MemberIsEtcd { .. }) {
+                    tracing::warn!("{error}");
+                }
+            };
+            urd_base::thread::spawn("urd-start", look).ok();
+        }
+    }
+}
+
+fn list(running: &Running) -> MemberList {
+    MemberList { cluster: running.cluster, members: running.members.clone() }
+}
+
+/// Paces the warnings of a newcomer that waits.
+struct Warnings {
+    /// The earliest time of the next warning.
+    at: Instant,
+    last: Option<(Instant, String)>,
+}
+
+impl Warnings {
+    fn is_due(&mut self, text: &str) -> bool {
+        let now = Instant::now();
+        let is_repeated =
+            |(at, last): &(Instant, String)| last == text && now < *at + WARNING_INTERVAL;
+        if now < self.at || self.last.as_ref().is_some_and(is_repeated) {
+            return false;
+        }
+        self.at = now + WARNING_INTERVAL / 6;
+        self.last = Some((now, text.to_owned()));
+        true
+    }
+}
+
+/// Serves other newcomers. The transport refuses members, since this process has no id yet.
+struct Service {
+    newcomer: RefCell<Newcomer>,
+    state_dir: PathBuf,
+}
+
+impl Service {
+    fn store(&self) -> Result<(), DataDirError> {
+        disk_file::write(&self.state_dir, self.newcomer.borrow().record())
+    }
+
+    fn respond(&self, kind: u8, body: &[u8]) -> Result<Bytes, String> {
+        if Kind::from_byte(kind) != Some(Kind::Admission) {
+            return Err("this member has not joined the cluster yet".to_owned());
+        }
+        let response = self.newcomer.borrow_mut().respond(&wire::decode_request(body)?);
+        if let Response::Founder(_) = response {
+            self.store().map_err(|error| error.to_string())?;
+        }
+        Ok(wire::encode_response(&response))
+    }
+}
+
+impl Handler for Service {
+    fn message(&self, _: Message) {}
+
+    fn unreachable(&self, _: MemberId) {}
+
+    fn request(&self, _: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture {
+        let response = self.respond(kind, &body);
+        Box::pin(async { response })
+    }
+
+    fn snapshot(&self, _: MemberId, _: Bytes, _: SnapshotReader) {}
+
+    fn refused(&self, _: &Refusal) {}
+
+    fn was_removed(&self, _: MemberId) -> bool {
+        false
+    }
+}

@@ -1,0 +1,87 @@
+//! The requests of a newcomer and their responses, as bytes. [`peer_request`](urd_member::peer_request) has the layout.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use urd_base::url::Url;
+use urd_client::tls::Identity;
+use urd_member::admission::{Reply, Request, Response, Running};
+use urd_member::peer_request::Kind;
+
+use crate::peer::{RequestError, request_once};
+use crate::server::start::member_list::{self, MemberList};
+
+/// How long a newcomer waits for a response.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+#[must_use]
+pub fn encode_response(response: &Response) -> Bytes {
+    let mut bytes = serde_json::to_vec(response).expect("invariant: numbers and maps are JSON");
+    bytes.push(b'\n');
+    if let Response::Running(running) = response
+        && !running.members.is_empty()
+    {
+        bytes.extend(member_list::response(running.cluster, running.members.clone()));
+    }
+    bytes.into()
+}
+
+/// Decodes an untrusted response.
+///
+/// # Errors
+/// The bytes are not a response.
+pub fn decode_response(bytes: &[u8]) -> Reply {
+    let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
+    let response = serde_json::from_slice(parts.next().unwrap_or_default());
+    let mut response = response.map_err(|error| format!("a malformed response: {error}"))?;
+    let list = parts.next().unwrap_or_default();
+    if let Response::Running(running) = &mut response
+        && !list.is_empty()
+    {
+        running.members = MemberList::decode(list).map_err(|error| error.to_string())?.members;
+    }
+    Ok(response)
+}
+
+/// Decodes an untrusted request.
+///
+/// # Errors
+/// The bytes are not a request.
+pub fn decode_request(bytes: &[u8]) -> Result<Request, String> {
+    serde_json::from_slice(bytes).map_err(|error| format!("a malformed request: {error}"))
+}
+
+/// Sends `request` to the process at `urls`. A member of an earlier release is asked for its list of members instead.
+pub(super) async fn ask(urls: &[String], request: &Request, certificate: &Identity) -> Reply {
+    let body = serde_json::to_vec(request).expect("invariant: numbers and maps are JSON");
+    match send(urls, Kind::Admission, body.into(), certificate).await {
+        Ok(response) => decode_response(&response),
+        Err(RequestError::Failed(_)) => {
+            let body = Bytes::from_static(member_list::REQUEST);
+            let list = send(urls, Kind::Members, body, certificate).await;
+            let list = MemberList::decode(&list.map_err(|error| error.to_string())?);
+            let MemberList { cluster, members } = list.map_err(|error| error.to_string())?;
+            Ok(Response::Running(Running { cluster, members, ..Running::default() }))
+        }
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Sends a request to one of a peer's `urls` after another, until the peer responds.
+pub(super) async fn send(
+    urls: &[String],
+    kind: Kind,
+    body: Bytes,
+    certificate: &Identity,
+) -> Result<Bytes, RequestError> {
+    let mut outcome = Err(RequestError::Unreachable("it has no valid peer URL".to_owned()));
+    for url in urls.iter().filter_map(|url| Url::parse(url).ok()) {
+        let address = member_list::address(&url);
+        outcome =
+            request_once(&address, Some(certificate), kind as u8, body.clone(), PATIENCE).await;
+        if matches!(outcome, Ok(_) | Err(RequestError::Failed(_))) {
+            break;
+        }
+    }
+    outcome
+}
