@@ -27,6 +27,7 @@ mod calls;
 mod clients;
 mod cluster;
 mod damage;
+pub mod disasters;
 mod faults;
 mod job;
 mod member;

@@ -1,5 +1,6 @@
 //! One member's process: the server's own [`Member`] on a disk in memory, with simulated shards, peers and clocks.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,6 +8,7 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use raft::eraftpb::Message;
 use urd::api::v3::watch::Hub;
+use urd_base::history::DiskId;
 use urd_base::ids::MemberId;
 use urd_base::version::Feature;
 use urd_base::version::{FIRST, Version};
@@ -156,6 +158,25 @@ impl Process {
 
     pub(super) fn leads(&self) -> bool {
         self.member.leads()
+    }
+
+    pub(super) fn leader(&self) -> Option<MemberId> {
+        self.world().published().leader
+    }
+
+    /// The other members that this one has heard lately.
+    pub(super) fn connected(&self) -> Vec<MemberId> {
+        let ids = self.view.members().iter().map(|member| MemberId(member.id));
+        ids.filter(|id| urd_member::World::connection(self.world(), *id).is_some()).collect()
+    }
+
+    pub(super) fn set_disks(&mut self, disks: BTreeMap<MemberId, DiskId>) {
+        self.world().disks.replace(disks);
+    }
+
+    /// Proposes a request of the member itself.
+    pub(super) fn propose(&mut self, command: &Command) {
+        self.shards.enqueue(Owner::Nobody, command);
     }
 
     pub(super) fn bytes_in_use(&self) -> u64 {

@@ -110,6 +110,8 @@ pub(super) struct SimulatedWorld {
     /// The snapshot that is being received.
     pub(super) receives: Cell<Option<Sent>>,
     calls: RefCell<Calls>,
+    /// The disks that this member has met.
+    pub(super) disks: RefCell<BTreeMap<MemberId, DiskId>>,
 }
 
 /// Requests between members that have no response yet.
@@ -146,6 +148,7 @@ impl SimulatedWorld {
             watched_from: Cell::new(None),
             peers: RefCell::default(),
             receives: Cell::new(None),
+            disks: RefCell::default(),
             // Responses to calls of an earlier process must not fit.
             calls: RefCell::new(Calls { next: seed, ..Calls::default() }),
         }
@@ -335,7 +338,7 @@ impl World for SimulatedWorld {
     }
 
     fn disk_of(&self, member: MemberId) -> Option<DiskId> {
-        Some(DiskId(member.0))
+        self.disks.borrow().get(&member).copied()
     }
 
     fn update_connections(&self, _: &Members, _: bool) {}

@@ -1,5 +1,7 @@
 //! Simulated clusters, seed after seed: see [`urd_verify::simulator`].
 
+mod disasters;
+
 use std::cell::Cell;
 use std::panic;
 use std::process::ExitCode;
@@ -9,6 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use urd_verify::simulator::disasters::Bug;
 use urd_verify::simulator::scenarios::{self, Scenario};
 use urd_verify::simulator::{Canary, Failure, Report, Settings, run};
 
@@ -39,6 +42,12 @@ struct Arguments {
     #[arg(long, conflicts_with = "canary")]
     scenario: Option<String>,
 
+    /// Run clusters through disasters instead: lost disks, restores, and starts in any order
+    #[arg(long, conflicts_with_all = ["canary", "scenario", "hours", "history", "settings"])]
+    disasters: bool,
+    /// Plant a bug in the disasters, and succeed if its own check finds it
+    #[arg(long, requires = "disasters")]
+    bug: Option<Bug>,
     /// Seeds to run at once; 0 for as many as there are CPUs
     #[arg(long, default_value_t = 0)]
     threads: usize,
@@ -104,6 +113,15 @@ fn main() -> ExitCode {
         eprintln!("seed {}:", SEED.get());
         usual(info);
     }));
+    let threads = match arguments.threads {
+        0 => thread::available_parallelism().map_or(1, usize::from),
+        threads => threads,
+    };
+    if arguments.disasters {
+        let seeds = arguments.seed..arguments.seed.saturating_add(arguments.seeds);
+        return disasters::run(seeds, arguments.bug, threads);
+    }
+
     let begin = Instant::now();
     let shared = Shared {
         next: AtomicU64::new(arguments.seed),
@@ -118,10 +136,6 @@ fn main() -> ExitCode {
         found: Mutex::default(),
     };
     println!("seeds from {} on", arguments.seed);
-    let threads = match arguments.threads {
-        0 => thread::available_parallelism().map_or(1, usize::from),
-        threads => threads,
-    };
     thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| work(&shared, plan));

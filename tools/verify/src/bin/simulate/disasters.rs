@@ -1,0 +1,54 @@
+//! `--disasters`: runs the seeds of [`urd_verify::simulator::disasters`].
+
+use std::ops::Range;
+use std::process::ExitCode;
+use std::thread;
+use std::time::Instant;
+
+use urd_verify::simulator::disasters::{self, Bug, Counts, Violation};
+
+use crate::SEED;
+
+/// Succeeds if no seed has a violation; or, with a planted bug, if one has.
+pub(crate) fn run(seeds: Range<u64>, bug: Option<Bug>, threads: usize) -> ExitCode {
+    let begun = Instant::now();
+    let outcomes: Vec<_> = thread::scope(|scope| {
+        let start = |first| {
+            let own = seeds.clone().skip(first).step_by(threads);
+            scope.spawn(move || work(own, bug))
+        };
+        let running: Vec<_> = (0..threads).map(start).collect();
+        running.into_iter().map(|thread| thread.join().expect("a seed has panicked")).collect()
+    });
+    let mut sum = Counts::new();
+    let mut is_violated = false;
+    for outcome in outcomes {
+        match outcome {
+            Ok(counts) => add(&mut sum, counts),
+            Err((seed, violation)) => {
+                println!("seed {seed}: {violation}");
+                is_violated = true;
+            }
+        }
+    }
+    if !is_violated {
+        sum.iter().for_each(|(event, count)| println!("{count:>9} {event}"));
+        println!("nothing was violated in seeds {seeds:?}, in {:.1?}", begun.elapsed());
+    }
+    if is_violated == bug.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn work(seeds: impl Iterator<Item = u64>, bug: Option<Bug>) -> Result<Counts, (u64, Violation)> {
+    let mut sum = Counts::new();
+    for seed in seeds {
+        SEED.set(seed);
+        add(&mut sum, disasters::run(seed, bug).map_err(|violation| (seed, violation))?);
+    }
+    Ok(sum)
+}
+
+fn add(sum: &mut Counts, counts: Counts) {
+    for (event, count) in counts {
+        *sum.entry(event).or_default() += count;
+    }
+}

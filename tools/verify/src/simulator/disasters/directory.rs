@@ -1,0 +1,133 @@
+//! A data directory, and the steps of the server that open it.
+
+use std::collections::BTreeSet;
+
+use raft::eraftpb::HardState;
+use urd_base::history::DiskId;
+use urd_base::identity::Identity;
+use urd_base::ids::{Index, MemberId};
+use urd_member::admission::DiskRecord;
+use urd_member::raft::replay::ApplyObserver;
+use urd_member::raft::{Flow, Options, entry};
+use urd_store::members::Member;
+use urd_store::{Store, storage};
+use urd_wal::Log;
+use urd_wal::disk::memory::MemoryDisk;
+
+use super::checks::Hashes;
+use crate::simulator::member::drive;
+use crate::simulator::process::MemberDriver;
+use crate::simulator::settings::{BLOCK, SEGMENT_BYTES_MIN, Settings};
+use crate::simulator::world::AppliedEntries;
+
+/// What `identity.json` has, and the members that a joiner has found.
+#[derive(Clone)]
+pub(super) struct Membership {
+    pub(super) identity: Identity,
+    pub(super) members: Vec<Member>,
+    /// `members` are the first ones of the cluster, and the store begins with them.
+    pub(super) is_founder: bool,
+}
+
+pub(super) struct Directory {
+    pub(super) disk: MemoryDisk,
+    /// The file `disk`.
+    pub(super) record: Option<DiskRecord>,
+    pub(super) membership: Option<Membership>,
+    /// For the checks: the keys that this directory has had, and the members that it has heard.
+    pub(super) hashes: Hashes,
+    pub(super) heard: BTreeSet<MemberId>,
+}
+
+impl Directory {
+    pub(super) fn empty() -> Self {
+        Self {
+            disk: MemoryDisk::new(BLOCK),
+            record: None,
+            membership: None,
+            hashes: Hashes::new(),
+            heard: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn copy(&self) -> Self {
+        Self {
+            disk: self.disk.copy(),
+            record: self.record.clone(),
+            membership: self.membership.clone(),
+            hashes: self.hashes.clone(),
+            heard: self.heard.clone(),
+        }
+    }
+
+    /// The directory that a restore makes of `store`, whose files are on `disk`.
+    pub(super) fn restored(
+        mut store: Store,
+        disk: MemoryDisk,
+        membership: Membership,
+        random: u64,
+    ) -> Self {
+        store.begin_cluster(&membership.members);
+        let record = DiskRecord::of_restored(DiskId::from_random(random), &store);
+        let applied = store.applied().0;
+        let hard_state =
+            HardState { term: store.term().0, commit: applied, ..HardState::default() };
+        let write = async {
+            store.write_checkpoint(&disk).await.map_err(|error| error.to_string())?;
+            entry::write_log((disk.clone(), log_options(random)), applied, &hard_state, &[]).await
+        };
+        drive(&disk, write).expect("the disk has power").expect("the disk has space");
+        Self { disk, record: Some(record), membership: Some(membership), ..Self::empty() }
+    }
+
+    /// Whether the directory belongs to a log, or has restored data.
+    pub(super) fn has_data(&self) -> bool {
+        self.membership.is_some()
+    }
+
+    /// Opens the store and the log, as a start does after its admission.
+    pub(super) async fn open(
+        &self,
+        settings: &Settings,
+        forces: bool,
+        random: u64,
+    ) -> Result<(MemberDriver, AppliedEntries), String> {
+        let text = |error: &dyn std::error::Error| error.to_string();
+        let membership = self.membership.as_ref().ok_or("it is not a member")?;
+        let engine = storage::open(&self.disk, u64::MAX).await.map_err(|error| text(&error))?;
+        let mut store = Store::open(engine).map_err(|error| text(&error))?;
+        let opened = Log::open(self.disk.clone(), log_options(random)).await;
+        let (log, recovered) = opened.map_err(|error| text(&error))?;
+        if membership.is_founder && store.applied() == Index(0) {
+            store.bootstrap(&membership.members);
+        }
+        self.record.iter().for_each(|record| record.found(&mut store));
+        let own = membership.identity.member;
+        let options = Options {
+            member: own,
+            election_ticks: settings.election_ticks,
+            pre_vote: settings.pre_vote,
+            is_reluctant: false,
+            force_new_cluster: forces,
+            start_id: random,
+            request_ticks: settings.patience / settings.tick,
+            window_entries: settings.window_entries,
+            flow: Flow { message_bytes: u64::from(SEGMENT_BYTES_MIN) / 32, ..Flow::default() },
+        };
+        let entries = AppliedEntries::default();
+        let observer = Some(Box::new(entries.clone()) as Box<dyn ApplyObserver>);
+        let driver = MemberDriver::open_with_observer(&options, log, &recovered, store, observer);
+        let mut driver = driver.map_err(|error| text(&error))?;
+        if forces {
+            let record = membership.members.iter().find(|member| member.id == own.0);
+            let record = record.ok_or("it is not in its list of members")?;
+            driver.force_new_cluster(record, random).map_err(|error| text(&error))?;
+            driver.write_checkpoint(&self.disk).await.map_err(|error| text(&error))?;
+        }
+        Ok((driver, entries))
+    }
+}
+
+fn log_options(salt: u64) -> urd_wal::Options {
+    urd_wal::Options { segment_bytes: SEGMENT_BYTES_MIN, salt }
+}

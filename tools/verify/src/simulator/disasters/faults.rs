@@ -1,0 +1,150 @@
+//! The disasters, and the smaller faults between them.
+
+use urd::server::start::bootstrap;
+use urd_base::ids::{Index, Term};
+use urd_member::admission::Role;
+use urd_proto::etcdserverpb::{PutRequest, RangeRequest};
+use urd_store::command::{Batch, BatchBuilder, Command};
+use urd_store::{Store, View};
+
+use super::directory::{Directory, Membership};
+use super::site::{Site, TICK};
+
+/// One in so many steps has a fault.
+const ODDS: u32 = 25;
+
+pub(super) fn inject(site: &mut Site) {
+    if site.rng.u32(..ODDS) > 0 {
+        return;
+    }
+    let count = site.machines.len();
+    let machine = site.rng.usize(..count);
+    let some: Vec<usize> = (0..count).filter(|_| site.rng.bool()).collect();
+    // Most seeds have no disaster beyond single lost disks, so that their recovery without an operator is checked.
+    let is_mild = site.bug.is_none() && !site.manifest.settings.seed.is_multiple_of(2);
+    match site.rng.u32(..if is_mild { 12 } else { 20 }) {
+        0..=2 => kill(site, machine),
+        3 => (0..count).for_each(|machine| kill(site, machine)),
+        4 | 5 => {
+            let until = site.now + site.rng.u64(..40 * TICK);
+            (0..count).for_each(|other| site.links.cut(machine, other, until));
+        }
+        6 => {
+            let until = site.now + site.rng.u64(..40 * TICK);
+            site.links.cut(machine, site.rng.usize(..count), until);
+        }
+        7..=9 => lose_disk(site, machine),
+        10 | 11 => {
+            (0..count).for_each(|machine| kill(site, machine));
+            lose_disk(site, machine);
+        }
+        12 | 13 => {
+            (0..count).for_each(|machine| kill(site, machine));
+            some.into_iter().for_each(|machine| lose_disk(site, machine));
+        }
+        14 | 15 => return_disk(site),
+        16 => site.copies.push((machine, site.machines[machine].directory.copy())),
+        17 if site.bug.is_none() => force_copy(site),
+        18 if site.bug.is_none() => restore(site, machine, some),
+        19 if site.bug.is_none() => restore(site, machine, (0..count).collect()),
+        _ => {}
+    }
+}
+
+fn kill(site: &mut Site, machine: usize) {
+    let longest = site.rng.choice([2, 20, 60]).unwrap_or(1);
+    let steps = site.rng.u64(1..longest * TICK);
+    site.kill(machine, steps);
+}
+
+/// Kills the process of a machine, and gives it `directory`. Returns the former one.
+pub(super) fn exchange(site: &mut Site, machine: usize, directory: Directory) -> Directory {
+    kill(site, machine);
+    let former = std::mem::replace(&mut site.machines[machine].directory, directory);
+    let count = site.machines.len();
+    let empty = site.machines.iter().filter(|machine| !machine.directory.has_data()).count();
+    site.checks.may_begin_anew |=
+        empty >= if site.manifest.rejoins { count } else { count / 2 + 1 };
+    former
+}
+
+fn lose_disk(site: &mut Site, machine: usize) {
+    site.count("lost disks");
+    // The cluster repairs itself only if this is its one loss: all the others are voters with their data.
+    let count = site.machines.len();
+    let is_whole = |other: &usize| {
+        let other = &site.machines[*other];
+        let is_voter =
+            |view: &View| other.id().is_some_and(|id| view.members().conf().0.contains(&id));
+        let views = site.machines.iter().filter_map(|machine| Some(&machine.process()?.view));
+        let founded = |id| site.manifest.founders.iter().any(|founder| founder.id == id);
+        other.id().is_some_and(|id| founded(id.0))
+            || views.max_by_key(|view| view.applied()).is_some_and(is_voter)
+    };
+    let whole = (0..count).filter(|other| *other != machine).filter(is_whole).count();
+    site.needs_operator |= whole + 1 < count || count < 3;
+    let lost = exchange(site, machine, Directory::empty());
+    site.detached.push((machine, lost));
+}
+
+/// A disk that seemed lost is there again, in place of whatever its machine has now.
+fn return_disk(site: &mut Site) {
+    if site.detached.is_empty() {
+        return;
+    }
+    site.count("returned disks");
+    site.needs_operator = true;
+    let (machine, directory) = site.detached.swap_remove(site.rng.usize(..site.detached.len()));
+    let other = exchange(site, machine, directory);
+    site.detached.push((machine, other));
+}
+
+/// An operator starts an old copy of a directory with `--force-new-cluster`. The other machines may go on running.
+fn force_copy(site: &mut Site) {
+    let Some((machine, copy)) = site.copies.pop() else { return };
+    if copy.hashes.range(2..).next().is_none() {
+        return;
+    }
+    site.count("forced copies");
+    site.needs_operator = true;
+    site.checks.may_begin_anew = true;
+    let former = exchange(site, machine, copy);
+    site.detached.push((machine, former));
+    site.machines[machine].forces = true;
+}
+
+/// An operator takes a backup at the machine `source`, and restores it on `targets`.
+fn restore(site: &mut Site, source: usize, targets: Vec<usize>) {
+    let Some(view) = site.machines[source].process().map(|process| process.view.clone()) else {
+        return;
+    };
+    site.needs_operator = true;
+    site.checks.may_begin_anew = true;
+    for machine in targets {
+        let members = site.manifest.founders.iter().map(bootstrap::record).collect();
+        let membership =
+            Membership { identity: site.manifest.identity(machine), members, is_founder: true };
+        let disk = Directory::empty().disk;
+        let restored = Directory::restored(store_of(&view), disk, membership, site.rng.u64(..));
+        let former = exchange(site, machine, restored);
+        site.detached.push((machine, former));
+        site.machines[machine].role = Role::Founder;
+        site.machines[machine].forces = false;
+    }
+}
+
+/// A store with the keys and the history of `view`.
+fn store_of(view: &View) -> Store {
+    let all = bytes::Bytes::from_static(&[0]);
+    let range = RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() };
+    let mut pairs = view.range(&range).map(|found| found.kvs).unwrap_or_default();
+    pairs.sort_by_key(|pair| pair.mod_revision);
+    let mut puts = BatchBuilder::default();
+    for pair in pairs {
+        puts.append_command(&Command::Put(PutRequest { key: pair.key, ..PutRequest::default() }));
+    }
+    let mut store = Store::new();
+    store.apply(Index(1), Term(1), &Batch::decode(puts.finish()).expect("a batch of puts"));
+    view.members().history().inspect(|history| store.restore_history(history));
+    store
+}

@@ -1,0 +1,191 @@
+//! Carries messages between running members, after the handshake of the transport.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft::eraftpb::{Message, MessageType};
+use urd_base::ids::MemberId;
+use urd_member::PeerEvent;
+use urd_member::admission::{Card, Mismatch};
+use urd_store::View;
+
+use super::Bug;
+use super::checks::{Check, Violation};
+use super::site::{Machine, Site};
+use crate::simulator::world::{Effects, PeerCall, PeerReply, Sent};
+
+enum Packet {
+    Message(Box<Message>, Option<View>),
+    Call(PeerCall),
+    Reply(PeerReply),
+}
+
+struct Transit {
+    due: u64,
+    from: usize,
+    /// The card and the id of the sender when it connected.
+    card: Card,
+    sender: MemberId,
+    to: MemberId,
+    packet: Packet,
+}
+
+#[derive(Default)]
+pub(super) struct Links {
+    transit: Vec<Transit>,
+    /// Pairs of machines that cannot reach each other, with the step at which they can again.
+    cut: BTreeMap<(usize, usize), u64>,
+    /// Each member that has ever run, in any history: its machine follows from its id.
+    pub(super) machines: BTreeMap<MemberId, usize>,
+    /// Each id that has run in a timeline.
+    pub(super) used: BTreeSet<(urd_base::history::Timeline, MemberId)>,
+}
+
+impl Links {
+    pub(super) fn cut(&mut self, one: usize, other: usize, until: u64) {
+        self.cut.insert((one.min(other), one.max(other)), until);
+    }
+
+    pub(super) fn heal(&mut self) {
+        self.cut.clear();
+    }
+
+    pub(super) fn is_cut(&self, one: usize, other: usize, now: u64) -> bool {
+        self.cut.get(&(one.min(other), one.max(other))).is_some_and(|until| now < *until)
+    }
+}
+
+/// The card of a machine's member, as the planted bug leaves it.
+pub(super) fn card(machine: &Machine, bug: Option<Bug>) -> Option<Card> {
+    let card = machine.directory.record.as_ref()?.card(machine.id()?);
+    Some(match bug {
+        Some(Bug::FollowAnyLeader | Bug::InstallAnySnapshot) => Card::default(),
+        Some(Bug::ForgetDisks) => Card { log: card.log, ..Card::default() },
+        Some(Bug::TrustSilence) | None => card,
+    })
+}
+
+pub(super) fn send(site: &mut Site, from: usize, effects: Effects) {
+    let Some(sender) = site.machines[from].id() else { return };
+    let Some(card) = card(&site.machines[from], site.bug) else { return };
+    let messages =
+        effects.messages.into_iter().map(|it| (it.to, Packet::Message(Box::new(it), None)));
+    let snapshots = effects
+        .snapshots
+        .into_iter()
+        .map(|(it, view)| (it.to, Packet::Message(Box::new(it), Some(view))));
+    let calls = effects.calls.into_iter().map(|call| (call.to, Packet::Call(call)));
+    let replies = effects.replies.into_iter().map(|reply| (reply.to, Packet::Reply(reply)));
+    // One delay for all keeps most messages of a link in order.
+    let due = site.now + 1 + u64::from(!site.is_calm && site.rng.u32(..10) == 0);
+    for (to, packet) in messages.chain(snapshots).chain(calls).chain(replies) {
+        let to = MemberId(to);
+        site.links.transit.push(Transit { due, from, card: card.clone(), sender, to, packet });
+    }
+    for (sent, is_installed) in effects.verdicts {
+        report_snapshot(site, sent, sender, is_installed);
+    }
+}
+
+/// The senders of the snapshots that `machine` was receiving notice its end.
+pub(super) fn break_snapshots(site: &mut Site, machine: usize, snapshots: Vec<Sent>) {
+    let Some(to) = site.machines[machine].id() else { return };
+    for sent in snapshots {
+        report_snapshot(site, sent, to, false);
+    }
+}
+
+fn report_snapshot(site: &mut Site, sent: Sent, to: MemberId, is_installed: bool) {
+    let Some(&from) = site.links.machines.get(&MemberId(sent.from)) else { return };
+    if let Some(process) = site.machines[from].process_mut() {
+        process.push_peer(PeerEvent::SnapshotSent { to, index: sent.index, is_installed });
+    }
+}
+
+pub(super) fn deliver(site: &mut Site) -> Result<(), Violation> {
+    let now = site.now;
+    let due: Vec<Transit> =
+        site.links.transit.extract_if(.., |transit| transit.due <= now).collect();
+    for transit in due {
+        match connect(site, &transit) {
+            Some(to) => arrive(site, to, transit)?,
+            None => {
+                if let Packet::Message(message, Some(_)) = &transit.packet {
+                    report_snapshot(site, Sent::by(message), transit.to, false);
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The handshake. Returns the receiver's machine if it accepts the sender.
+fn connect(site: &mut Site, transit: &Transit) -> Option<usize> {
+    let Transit { from, sender, .. } = *transit;
+    let to = *site.links.machines.get(&transit.to)?;
+    // A connection ends with the directory that has made it.
+    let disk = |card: &Card| card.disks.get(&sender).copied();
+    let present = card(&site.machines[from], site.bug)?;
+    if site.links.is_cut(from, to, site.now) || disk(&present) != disk(&transit.card) {
+        return None;
+    }
+    let receiver = &site.machines[to];
+    let (own, view) = (receiver.id()?, &receiver.process()?.view);
+    let own_card = card(receiver, site.bug)?;
+    let compared = own_card.check(own, sender, &transit.card);
+    let is_removed = view.is_removed(sender) && !view.members().is_learner(own);
+    let is_known = match view.members().is_empty() {
+        true => receiver.directory.membership.as_ref()?.members.iter().any(|it| it.id == sender.0),
+        false => view.members().get(sender).is_some(),
+    };
+    if is_removed && matches!(compared, Ok(()) | Err(Mismatch::Disk { .. })) {
+        let is_same = site.machines[from].id() == Some(sender) && present.log == transit.card.log;
+        if is_same {
+            site.machines[from].process_mut()?.push_peer(PeerEvent::Removed);
+        }
+        return None;
+    }
+    if compared.is_err() {
+        site.count("refused messages");
+        return None;
+    }
+    if own != transit.to || !is_known {
+        return None;
+    }
+    site.machines[to].directory.record.as_mut()?.meet(sender, &transit.card);
+    site.machines[to].directory.heard.insert(sender);
+    if present.check(sender, own, &own_card).is_ok() {
+        site.machines[from].directory.record.as_mut()?.meet(own, &own_card);
+    }
+    Some(to)
+}
+
+fn arrive(site: &mut Site, to: usize, transit: Transit) -> Result<(), Violation> {
+    let Transit { from, sender, card, .. } = transit;
+    if let Packet::Message(message, _) = &transit.packet
+        && message.get_msg_type() == MessageType::MsgHeartbeat
+        && let (Some(leader), Some(follower)) =
+            (site.machines[from].process(), site.machines[to].process())
+        && leader.leads()
+        && follower.leader() == Some(sender)
+        && self::card(&site.machines[from], site.bug).is_some_and(|present| present.log == card.log)
+    {
+        site.checks.compare(&leader.view, &follower.view)?;
+    }
+    let receiver = &mut site.machines[to];
+    let disks =
+        receiver.directory.record.as_ref().zip(receiver.id()).map(|(it, own)| it.card(own).disks);
+    let Some(process) = receiver.process_mut() else { return Ok(()) };
+    process.set_disks(disks.unwrap_or_default());
+    match transit.packet {
+        Packet::Message(message, Some(view)) => process.receive(*message, &view),
+        Packet::Message(message, None) => {
+            let program = process.program();
+            if let Err(end) = process.step(*message, program) {
+                return site.checks.fail(Check::Recovery, format!("machine {to} ends: {end:?}"));
+            }
+        }
+        Packet::Call(call) => process.take_call(sender.0, &call),
+        Packet::Reply(reply) => process.take_reply(reply.number, Some(&reply)),
+    }
+    Ok(())
+}

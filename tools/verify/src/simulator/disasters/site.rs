@@ -1,0 +1,317 @@
+//! The machines of one manifest, their clients and their clock. Time passes in steps, in which each machine acts once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use fastrand::Rng;
+use urd_base::history::Timeline;
+use urd_base::identity::{Identity, InitialMember, cluster_id, member_id};
+use urd_base::ids::MemberId;
+use urd_member::admission::Role;
+use urd_proto::etcdserverpb::{PutRequest, RangeRequest};
+use urd_store::command::Command;
+use urd_wal::disk::memory::Survival;
+
+use super::checks::{Check, Checks, Violation};
+use super::directory::Directory;
+use super::links::{self, Links};
+use super::starts::{self, Starting};
+use super::{Bug, Counts};
+use crate::simulator::calls::{Call, CallId, Reply};
+use crate::simulator::job::Job;
+use crate::simulator::process::{End, Process};
+use crate::simulator::settings::{Faults, MILLISECOND, Settings, Space};
+use crate::simulator::sites::{Odds, Sites};
+
+/// Steps in a heartbeat interval.
+pub(super) const TICK: u64 = 2;
+
+pub(super) enum State {
+    /// The process starts at this step.
+    Down(u64),
+    Starting(Box<Starting>),
+    Running(Box<Running>),
+}
+
+pub(super) struct Running {
+    pub(super) process: Process,
+    pub(super) jobs: Vec<Job>,
+    /// The clients' calls that have no response yet.
+    pub(super) calls: BTreeMap<CallId, Sent>,
+    /// The last step at which a linearizable read has succeeded here.
+    pub(super) read_at: Option<u64>,
+}
+
+pub(super) enum Sent {
+    Put(Bytes),
+    /// A read, which must see so many writes of a timeline.
+    Read(Option<(Timeline, usize)>),
+}
+
+pub(super) struct Machine {
+    pub(super) directory: Directory,
+    pub(super) state: State,
+    /// `--initial-cluster-state`.
+    pub(super) role: Role,
+    /// The next start has `--force-new-cluster`.
+    pub(super) forces: bool,
+    /// The last start has ended because the cluster knows this member with another disk.
+    pub(super) refused_as: Option<MemberId>,
+}
+
+impl Machine {
+    pub(super) fn process(&self) -> Option<&Process> {
+        match &self.state {
+            State::Running(running) => Some(&running.process),
+            _ => None,
+        }
+    }
+
+    pub(super) fn process_mut(&mut self) -> Option<&mut Process> {
+        match &mut self.state {
+            State::Running(running) => Some(&mut running.process),
+            _ => None,
+        }
+    }
+
+    pub(super) fn id(&self) -> Option<MemberId> {
+        Some(self.directory.membership.as_ref()?.identity.member)
+    }
+}
+
+/// The flags that all machines share.
+pub(super) struct Manifest {
+    /// In the order of the machines.
+    pub(super) founders: Vec<InitialMember>,
+    pub(super) rejoins: bool,
+    pub(super) settings: Rc<Settings>,
+    pub(super) sites: Rc<Sites>,
+}
+
+impl Manifest {
+    pub(super) fn identity(&self, machine: usize) -> Identity {
+        let ids: Vec<MemberId> = self.founders.iter().map(|founder| MemberId(founder.id)).collect();
+        Identity { member: ids[machine], cluster: cluster_id(&ids) }
+    }
+
+    pub(super) fn machine_at(&self, urls: &[String]) -> Option<usize> {
+        self.founders.iter().position(|founder| founder.peer_urls == urls)
+    }
+}
+
+pub(super) struct Site {
+    pub(super) manifest: Manifest,
+    pub(super) machines: Vec<Machine>,
+    pub(super) links: Links,
+    pub(super) checks: Checks,
+    pub(super) rng: Rng,
+    pub(super) bug: Option<Bug>,
+    pub(super) now: u64,
+    begun: Instant,
+    /// The time with faults is over.
+    pub(super) is_calm: bool,
+    /// A disaster has happened after which the manual asks for an operator.
+    pub(super) needs_operator: bool,
+    /// Directories that are not on their machines, each with its machine: lost disks as they were, and older copies.
+    pub(super) detached: Vec<(usize, Directory)>,
+    pub(super) copies: Vec<(usize, Directory)>,
+    pub(super) counts: Counts,
+}
+
+impl Site {
+    pub(super) fn new(seed: u64, bug: Option<Bug>) -> Self {
+        let mut rng = Rng::with_seed(seed ^ 0xd15a_57e5);
+        let tick = 100 * MILLISECOND;
+        let settings = Settings {
+            tick,
+            patience: 30 * tick,
+            election_ticks: 5,
+            pre_vote: true,
+            users: false,
+            faults: Faults::default(),
+            space: Space::default(),
+            ..Settings::of(seed, None)
+        };
+        let count = if bug.is_some() { 3 } else { [1, 2, 3, 3, 3, 3, 5, 5][rng.usize(..8)] };
+        let founder = |machine: usize| {
+            let peer_urls = vec![format!("http://127.0.0.1:{}", 2380 + machine)];
+            InitialMember { id: member_id(&peer_urls, "token").0, name: String::new(), peer_urls }
+        };
+        let rejoins = match bug {
+            None => rng.bool(),
+            Some(bug) => bug == Bug::TrustSilence,
+        };
+        let manifest = Manifest {
+            founders: (0..count).map(founder).collect(),
+            rejoins,
+            settings: Rc::new(settings),
+            sites: Rc::new(Sites::new(&Odds::new(), seed)),
+        };
+        let spread = rng.choice([1, 10, 100]).unwrap_or(1);
+        let machine = |_| Machine {
+            directory: Directory::empty(),
+            state: State::Down(rng.u64(..spread)),
+            role: Role::Founder,
+            forces: false,
+            refused_as: None,
+        };
+        Self {
+            machines: (0..count).map(machine).collect(),
+            manifest,
+            links: Links::default(),
+            checks: Checks::new(bug),
+            rng,
+            bug,
+            now: 0,
+            begun: Instant::now(),
+            is_calm: false,
+            needs_operator: false,
+            detached: Vec::new(),
+            copies: Vec::new(),
+            counts: Counts::new(),
+        }
+    }
+
+    pub(super) fn steps_with_faults(&mut self) -> u64 {
+        self.rng.u64(100..400) * TICK
+    }
+
+    pub(super) fn count(&mut self, event: &'static str) {
+        *self.counts.entry(event).or_default() += 1;
+    }
+
+    pub(super) fn elapsed(&self) -> Duration {
+        Duration::from_micros(self.now * self.manifest.settings.tick / TICK)
+    }
+
+    pub(super) fn clock(&self) -> Instant {
+        self.begun + self.elapsed()
+    }
+
+    /// Ends the process of a machine, with or without a loss of power. It starts again after `steps`.
+    pub(super) fn kill(&mut self, machine: usize, steps: u64) {
+        let Machine { directory, state, .. } = &mut self.machines[machine];
+        if let State::Running(running) = std::mem::replace(state, State::Down(self.now + steps)) {
+            let sender = running.process.unreported();
+            drop(running);
+            directory.disk = match self.rng.choice(Survival::ALL) {
+                Some(survival) if self.rng.bool() => {
+                    directory.disk.after_crash(survival, self.rng.u64(..))
+                }
+                _ => directory.disk.after_kill(self.rng.u64(..)),
+            };
+            links::break_snapshots(self, machine, sender);
+        }
+    }
+
+    pub(super) fn step(&mut self) -> Result<(), Violation> {
+        self.now += 1;
+        links::deliver(self)?;
+        for machine in 0..self.machines.len() {
+            match &self.machines[machine].state {
+                State::Down(until) if *until > self.now => {}
+                State::Down(_) => starts::begin(self, machine)?,
+                State::Starting(_) => starts::advance(self, machine)?,
+                State::Running(_) => self.run(machine)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets a running member take calls, work on its jobs, and run its passes.
+    fn run(&mut self, machine: usize) -> Result<(), Violation> {
+        self.call(machine);
+        let clock = self.clock();
+        let Machine { directory, state: State::Running(running), .. } = &mut self.machines[machine]
+        else {
+            return Ok(());
+        };
+        let Running { process, jobs, .. } = &mut **running;
+        process.set(clock, false);
+        if self.now.is_multiple_of(TICK) {
+            process.tick(false);
+        }
+        let mut context = Context::from_waker(Waker::noop());
+        let polls = self.rng.u32(1..60);
+        jobs.retain_mut(|job| {
+            for _ in 0..polls {
+                if let Poll::Ready(event) = job.future.as_mut().poll(&mut context) {
+                    process.done(event);
+                    return false;
+                }
+            }
+            true
+        });
+        let passed = process.pass(&mut self.rng);
+        let (mut effects, results) = process.take_effects();
+        process.take_entries();
+        jobs.append(&mut effects.jobs);
+        for view in effects.views.drain(..) {
+            directory.record.iter_mut().for_each(|record| record.learn(view.members().recorded()));
+            self.checks.publish(&mut directory.hashes, &view)?;
+        }
+        links::send(self, machine, effects);
+        for (call, reply) in results.replies {
+            self.end_call(machine, call, reply)?;
+        }
+        match passed {
+            Ok(_) => Ok(()),
+            Err(End::Removed) => {
+                self.count("removed members that ended");
+                self.kill(machine, TICK);
+                self.machines[machine].directory = Directory::empty();
+                self.needs_operator = true;
+                Ok(())
+            }
+            Err(end) => {
+                self.kill(machine, TICK);
+                self.checks.fail(Check::Recovery, format!("machine {machine} ends: {end:?}"))
+            }
+        }
+    }
+
+    /// Now and then a client puts a new key at a machine, or reads all keys.
+    fn call(&mut self, machine: usize) {
+        let State::Running(running) = &mut self.machines[machine].state else { return };
+        let id = self.now * 10 + machine as u64;
+        let (call, sent) = match self.rng.u32(..16) {
+            0 | 1 if !self.is_calm => {
+                let key = Bytes::from(format!("{:x}", self.rng.u64(..)));
+                let put = PutRequest { key: key.clone(), ..PutRequest::default() };
+                (Call::Write(Command::Put(put)), Sent::Put(key))
+            }
+            2 => {
+                let all = Bytes::from_static(&[0]);
+                let range =
+                    RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() };
+                (Call::Read(range), Sent::Read(self.checks.acknowledged(&running.process.view)))
+            }
+            _ => return,
+        };
+        running.calls.insert(id, sent);
+        running.process.call(id, "", call);
+    }
+
+    fn end_call(&mut self, machine: usize, call: CallId, reply: Reply) -> Result<(), Violation> {
+        let State::Running(running) = &mut self.machines[machine].state else { return Ok(()) };
+        match (running.calls.remove(&call), reply) {
+            (Some(Sent::Put(key)), Reply::Written(_)) => {
+                self.checks.acknowledge(&running.process.view, key)?;
+                self.count("acknowledged writes");
+            }
+            (Some(Sent::Read(expected)), Reply::Read(response)) => {
+                running.read_at = Some(self.now);
+                let found: BTreeSet<Bytes> =
+                    response.kvs.into_iter().map(|pair| pair.key).collect();
+                if let Some((timeline, count)) = expected {
+                    self.checks.read(timeline, count, &found)?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

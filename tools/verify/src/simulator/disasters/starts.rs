@@ -1,0 +1,303 @@
+//! The start of a machine: runs its [`Newcomer`], stores what the server stores, in the same order, and opens the directory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use urd::server::admission::wire;
+use urd::server::start::bootstrap;
+use urd_base::history::DiskId;
+use urd_base::ids::MemberId;
+use urd_base::version::UNDERSTOOD;
+use urd_member::admission::rejoin::{Change, Leader, RejoinRequest};
+use urd_member::admission::{
+    Admitted, DiskRecord, Newcomer, Plan, Reply, Request, Response, Role, Running, Step,
+};
+use urd_store::command::Command;
+
+use super::Bug;
+use super::checks::{Check, Violation};
+use super::directory::Membership;
+use super::links;
+use super::site::{self, Site, State, TICK};
+use crate::simulator::member::drive;
+use crate::simulator::process::Process;
+
+/// One in so many steps of a start is its last.
+const KILL_ODDS: u32 = 60;
+
+pub(super) struct Starting {
+    newcomer: Newcomer,
+    pub(super) step: Step,
+    /// The replies to the request of `step`. Each peer is asked at a step of its own.
+    replies: BTreeMap<usize, Reply>,
+    /// The members that the running peers of this attempt have heard.
+    heard: BTreeSet<MemberId>,
+}
+
+pub(super) fn begin(site: &mut Site, machine: usize) -> Result<(), Violation> {
+    let random = site.rng.u64(..);
+    let own = &site.machines[machine];
+    let stored = own.directory.record.clone();
+    let (record, role) = match stored {
+        Some(restored) if restored.seed.is_some() && !own.forces => (restored, Role::Founder),
+        _ if own.directory.has_data() => return open(site, machine),
+        stored => (DiskRecord::of_first_start(stored, DiskId::from_random(random)), own.role),
+    };
+    let plan = Plan {
+        identity: site.manifest.identity(machine),
+        founders: site.manifest.founders.clone(),
+        role,
+        rejoins: site.manifest.rejoins && site.bug != Some(Bug::TrustSilence),
+        patience: Duration::from_micros(3 * site.manifest.settings.tick),
+    };
+    let mut newcomer = Newcomer::new(plan, record, site.rng.u64(..));
+    let step = newcomer.begin();
+    let starting = Starting { newcomer, step, replies: BTreeMap::new(), heard: BTreeSet::new() };
+    site.machines[machine].state = State::Starting(Box::new(starting));
+    site.machines[machine].forces = false;
+    Ok(())
+}
+
+/// Kills the process now and then.
+fn is_killed(site: &mut Site, machine: usize) -> bool {
+    let is_killed = !site.is_calm && site.rng.u32(..KILL_ODDS) == 0;
+    if is_killed {
+        site.count("kills during a start");
+        let steps = site.rng.u64(1..10 * TICK);
+        site.kill(machine, steps);
+    }
+    is_killed
+}
+
+pub(super) fn advance(site: &mut Site, machine: usize) -> Result<(), Violation> {
+    if is_killed(site, machine) {
+        return Ok(());
+    }
+    let pause = State::Down(site.now + 5 * TICK);
+    let State::Starting(mut starting) = std::mem::replace(&mut site.machines[machine].state, pause)
+    else {
+        return Ok(());
+    };
+    match starting.step.clone() {
+        Step::Ask { peers, request } => {
+            if request != Request::Status {
+                site.machines[machine].directory.record = Some(starting.newcomer.record().clone());
+            }
+            ask(site, machine, &mut starting, &peers, &request);
+        }
+        Step::Rejoin { peers, request } => {
+            site.machines[machine].directory.record = Some(starting.newcomer.record().clone());
+            for urls in peers {
+                let peer = site.manifest.machine_at(&urls);
+                peer.into_iter().for_each(|peer| ask_leader(site, (machine, peer), &request));
+            }
+            starting.step = starting.newcomer.begin();
+        }
+        Step::Wait(_) if site.rng.u32(..3) > 0 => {}
+        Step::Wait(_) => starting.step = starting.newcomer.begin(),
+        Step::Admitted(admitted) => return admit(site, machine, &starting, admitted),
+        Step::Known(member) => {
+            site.count("starts that were refused for their disk");
+            site.machines[machine].refused_as = Some(member);
+            return Ok(());
+        }
+        Step::NothingToJoin | Step::Unknown(_) | Step::Restore | Step::SkipRestore => return Ok(()),
+    }
+    site.machines[machine].state = State::Starting(starting);
+    Ok(())
+}
+
+fn ask(
+    site: &mut Site,
+    machine: usize,
+    starting: &mut Starting,
+    peers: &[Vec<String>],
+    request: &Request,
+) {
+    if starting.replies.is_empty() && *request == Request::Status {
+        starting.heard.clear();
+    }
+    for (nth, urls) in peers.iter().enumerate() {
+        if starting.replies.contains_key(&nth) || site.rng.u32(..4) == 0 {
+            continue;
+        }
+        let peer = site
+            .manifest
+            .machine_at(urls)
+            .filter(|peer| !site.links.is_cut(machine, *peer, site.now));
+        let response = peer.and_then(|peer| respond(site, peer, request));
+        let is_lost = !site.is_calm && site.rng.u32(..30) == 0;
+        let reply = match response {
+            Some(response) if !is_lost => wire::decode_response(&wire::encode_response(&response)),
+            _ => Err("no answer".to_owned()),
+        };
+        if let (Some(peer), Ok(Response::Running(_))) = (peer, &reply) {
+            starting.heard.extend(&site.machines[peer].directory.heard);
+        }
+        starting.replies.insert(nth, reply);
+    }
+    if starting.replies.len() == peers.len() {
+        let replies = std::mem::take(&mut starting.replies).into_values().collect();
+        let urls = &site.manifest.founders[machine].peer_urls;
+        let find_own = |running: &Running| {
+            let own = running.members.iter().find(|member| member.peer_ur_ls == *urls);
+            own.map(|member| MemberId(member.id))
+        };
+        starting.step = starting.newcomer.receive(replies, site.elapsed(), find_own);
+    }
+}
+
+fn respond(site: &mut Site, peer: usize, request: &Request) -> Option<Response> {
+    let machine = &mut site.machines[peer];
+    if let State::Starting(starting) = &mut machine.state {
+        // The server closes its port when it is admitted.
+        if matches!(starting.step, Step::Admitted(_)) {
+            return None;
+        }
+        let response = starting.newcomer.respond(request);
+        if let Response::Founder(_) = response {
+            machine.directory.record = Some(starting.newcomer.record().clone());
+        }
+        return Some(response);
+    }
+    let process = machine.process()?;
+    let identity = machine.directory.membership.as_ref()?.identity;
+    let record = machine.directory.record.as_ref()?;
+    let mut running = Running {
+        has_leader: process.leader().is_some(),
+        applied: process.view.applied().0,
+        ..Running::new(identity.cluster, identity.member, record, process.view.members())
+    };
+    if site.bug == Some(Bug::ForgetDisks) {
+        running.card.disks.clear();
+        running.members.iter_mut().for_each(|member| member.client_ur_ls.clear());
+    }
+    Some(Response::Running(running))
+}
+
+fn ask_leader(site: &mut Site, (from, peer): (usize, usize), request: &RejoinRequest) {
+    let machine = &site.machines[peer];
+    let (Some(process), Some(own)) = (machine.process(), machine.id()) else { return };
+    let Some(card) = links::card(machine, site.bug) else { return };
+    if site.links.is_cut(from, peer, site.now) {
+        return;
+    }
+    let leader = Leader {
+        own,
+        leads: process.leads(),
+        rejoins: site.manifest.rejoins,
+        members: process.view.members(),
+        card: &card,
+        connected: &process.connected(),
+        unix_seconds: site.elapsed().as_secs(),
+    };
+    // A simulated member publishes a name that follows from its id.
+    let request = RejoinRequest { name: format!("m{}", request.member), ..request.clone() };
+    let change = leader.decide(&request);
+    let Some(process) = site.machines[peer].process_mut() else { return };
+    match change {
+        Ok(Change::Replace(add)) => process.change_members(&Command::MemberAdd(add)),
+        Ok(Change::Record(disk)) => process.propose(&Command::Identify(disk)),
+        Ok(Change::RemoveAndAdd(..)) => unreachable!("a founded cluster has the newest version"),
+        Ok(Change::Vacant | Change::Nothing) | Err(_) => {}
+    }
+}
+
+fn admit(
+    site: &mut Site,
+    machine: usize,
+    starting: &Starting,
+    admitted: Admitted,
+) -> Result<(), Violation> {
+    let record = starting.newcomer.record().clone();
+    let own = admitted.identity.member;
+    let timeline = record.log.map(|log| log.timeline);
+    if let Some(timeline) = timeline
+        && site.links.used.contains(&(timeline, own))
+        && !site.manifest.rejoins
+        && !starting.heard.contains(&own)
+        && site.bug.is_none()
+    {
+        site.count("disks that nobody could know");
+        site.checks.excuse(timeline);
+    }
+    if record.founding.as_ref().is_some_and(|founding| founding.seed.is_some()) {
+        site.count("restored clusters");
+    }
+    let listed = admitted.running.iter().flatten().find(|member| member.id == own.0);
+    if listed.is_some_and(|member| member.is_learner) && site.manifest.rejoins {
+        site.count("replaced members");
+    }
+    site.machines[machine].directory.record = Some(record);
+    if is_killed(site, machine) {
+        return Ok(());
+    }
+    let is_founder = admitted.running.is_none();
+    let first = || site.manifest.founders.iter().map(bootstrap::record).collect();
+    let members = admitted.running.unwrap_or_else(first);
+    let membership = Membership { identity: admitted.identity, members, is_founder };
+    site.machines[machine].directory.membership.get_or_insert(membership);
+    if is_killed(site, machine) {
+        return Ok(());
+    }
+    open(site, machine)
+}
+
+fn open(site: &mut Site, machine: usize) -> Result<(), Violation> {
+    update_joiner(site, machine);
+    let random = site.rng.u64(..);
+    let forces = std::mem::take(&mut site.machines[machine].forces);
+    let directory = &site.machines[machine].directory;
+    let opened = drive(&directory.disk, directory.open(&site.manifest.settings, forces, random));
+    let opened = match opened {
+        Some(Ok(opened)) => opened,
+        failed => {
+            site.kill(machine, 10 * TICK);
+            let reason = failed.and_then(Result::err);
+            return site
+                .checks
+                .fail(Check::Recovery, format!("machine {machine} does not start: {reason:?}"));
+        }
+    };
+    if forces && is_killed(site, machine) {
+        return Ok(());
+    }
+    let Some(own) = site.machines[machine].id() else { return Ok(()) };
+    let clock = site.clock();
+    let directory = &mut site.machines[machine].directory;
+    let recorded = opened.0.members().recorded();
+    let record =
+        DiskRecord::of_running(directory.record.take(), own, recorded, DiskId::from_random(random));
+    site.links.machines.insert(own, machine);
+    site.links.used.extend(record.log.map(|log| (log.timeline, own)));
+    let disks = record.card(own).disks;
+    directory.record = Some(record);
+    let shared = (&site.manifest.settings, &site.manifest.sites);
+    let files = directory.disk.clone();
+    match Process::new(own.0, shared, opened, files, (UNDERSTOOD.highest, clock), &mut site.rng) {
+        Ok(mut process) => {
+            process.set_disks(disks);
+            let running =
+                site::Running { process, jobs: Vec::new(), calls: BTreeMap::new(), read_at: None };
+            site.machines[machine].state = State::Running(Box::new(running));
+            site.machines[machine].refused_as = None;
+            Ok(())
+        }
+        Err(end) => {
+            site.checks.fail(Check::Recovery, format!("machine {machine} does not start: {end:?}"))
+        }
+    }
+}
+
+/// A member that has joined asks for the list of members at each start, for the case that it has no snapshot yet.
+fn update_joiner(site: &mut Site, machine: usize) {
+    let own = site.machines[machine].id();
+    let views = site.machines.iter().filter_map(|other| Some(&other.process()?.view));
+    let listing = views.filter(|view| own.is_some_and(|own| view.members().get(own).is_some()));
+    let list = listing.max_by_key(|view| view.applied()).map(|view| view.members().to_vec());
+    if let (Some(membership), Some(list)) = (&mut site.machines[machine].directory.membership, list)
+        && !membership.is_founder
+    {
+        membership.members = list;
+    }
+}
