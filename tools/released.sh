@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the servers of the first and the last release as target/released/{first,last}/urd, for tests with two versions in one cluster.
+# Builds the servers of the earlier releases as target/released/{first,second,last}/urd, for tests with two versions in one cluster.
 #
 # It uses the compiled dependencies of this tree, so build the workspace with its tests before. In a shallow clone without
 # a commit, the script prints that and goes on. The tests that need the release are then ignored.
@@ -51,4 +51,5 @@ mkdir -p "$target/released"
 exec 9> "$target/released/lock"
 flock 9
 build first e6bda01b80511815a4979c7396e5f2ea593b81f5
-build last 09a1923b79bb65015cebaef4c6ec470ab7eabaec
+build second 09a1923b79bb65015cebaef4c6ec470ab7eabaec
+build last a52e3c819acfc48f82bba00ea11a4930d3ec7bca

@@ -1,1 +1,213 @@
+//! Single decisions. The simulator's disasters run them together.
 
+use std::time::Duration;
+
+use urd_base::history::{DiskId, LogId, Origin, Timeline};
+use urd_base::identity::{Identity, InitialMember};
+use urd_base::ids::{ClusterId, MemberId};
+use urd_store::Store;
+use urd_store::members::Member;
+
+use super::rejoin::{Change, Leader, RejoinRequest};
+use super::*;
+
+const LOG: LogId = LogId { origin: Origin(1), timeline: Timeline(2), is_late: false };
+
+fn urls(id: u64) -> Vec<String> {
+    vec![format!("http://127.0.0.1:{id}")]
+}
+
+fn card(log: Option<LogId>, disks: &[(u64, u64)]) -> Card {
+    let disks = disks.iter().map(|(member, disk)| (MemberId(*member), DiskId(*disk)));
+    Card { log, disks: disks.collect() }
+}
+
+/// The founder `id` of three, with the disk `disk`.
+fn newcomer(id: u64, disk: u64, rejoins: bool) -> Newcomer {
+    let founder = |id| InitialMember { id, name: format!("m{id}"), peer_urls: urls(id) };
+    let plan = Plan {
+        identity: Identity { cluster: ClusterId(9), member: MemberId(id) },
+        founders: [1, 2, 3].map(founder).into(),
+        role: Role::Founder,
+        rejoins,
+        patience: Duration::ZERO,
+    };
+    Newcomer::new(plan, DiskRecord::new(DiskId(disk)), disk)
+}
+
+/// Sends the request of `step` to those of `others` that it names. `others` are the founders 2 and 3.
+fn ask(own: &mut Newcomer, step: Step, others: &mut [Newcomer]) -> Step {
+    let Step::Ask { peers, request } = step else { panic!("{step:?}") };
+    let reply = |peer: &Vec<String>| {
+        let other = others.get_mut(usize::from(*peer == urls(3))).ok_or("silent")?;
+        Ok(other.respond(&request))
+    };
+    own.receive(peers.iter().map(reply).collect(), Duration::ZERO, |_| None)
+}
+
+fn attempt(own: &mut Newcomer, others: &mut [Newcomer]) -> Step {
+    let mut step = own.begin();
+    while matches!(step, Step::Ask { .. }) {
+        step = ask(own, step, others);
+    }
+    step
+}
+
+fn store(learner: Option<u64>) -> Store {
+    let member = |id| Member {
+        id,
+        name: format!("m{id}"),
+        peer_ur_ls: urls(id),
+        is_learner: learner == Some(id),
+        ..Member::default()
+    };
+    let mut store = Store::new();
+    store.bootstrap(&[1, 2, 3].map(member));
+    store.found(LOG);
+    store
+}
+
+/// The response of the running member `id`, which knows `disks`.
+fn running(id: u64, disks: &[(u64, u64)]) -> Reply {
+    let record = DiskRecord {
+        log: Some(LOG),
+        disks: card(None, disks).disks,
+        ..DiskRecord::new(DiskId(id))
+    };
+    Ok(Response::Running(Running::new(ClusterId(9), MemberId(id), &record, store(None).members())))
+}
+
+fn after(rejoins: bool, replies: [Reply; 2]) -> Step {
+    let mut own = newcomer(1, 10, rejoins);
+    own.begin();
+    own.receive(replies.into(), Duration::ZERO, |_| None)
+}
+
+#[test]
+fn both_members_judge_their_cards_alike() {
+    let late = LogId { is_late: true, ..LOG };
+    let other = LogId { timeline: Timeline(3), ..LOG };
+    let judge = |one: &Card, two: &Card| {
+        let verdict = one.check(MemberId(1), MemberId(2), two);
+        assert_eq!(verdict.is_ok(), two.check(MemberId(2), MemberId(1), one).is_ok());
+        verdict
+    };
+    assert_eq!(
+        judge(&card(Some(LOG), &[(1, 1), (2, 2)]), &card(Some(LOG), &[(2, 2), (3, 3)])),
+        Ok(())
+    );
+    assert_eq!(judge(&card(Some(late), &[]), &card(None, &[])), Ok(()));
+    for log in [None, Some(other)] {
+        assert!(matches!(
+            judge(&card(Some(LOG), &[]), &card(log, &[])),
+            Err(Mismatch::History { .. })
+        ));
+    }
+    let replaced = Mismatch::Disk { member: MemberId(2), known: DiskId(2), found: DiskId(7) };
+    assert_eq!(judge(&card(None, &[(2, 2)]), &card(None, &[(2, 7)])), Err(replaced));
+    assert!(matches!(
+        judge(&card(None, &[(3, 3)]), &card(None, &[(3, 7)])),
+        Err(Mismatch::Split { .. })
+    ));
+}
+
+#[test]
+fn only_a_whole_card_is_decoded_and_it_always_has_the_own_disk() {
+    let mut bytes = Vec::new();
+    let small = card(Some(LOG), &[(1, 1), (2, 2)]);
+    small.encode(MemberId(2), &mut bytes);
+    assert_eq!(Card::decode(&bytes), Some(small));
+    assert!((0..bytes.len()).all(|length| Card::decode(&bytes[..length]).is_none()));
+
+    let many: Vec<(u64, u64)> = (1..5000).map(|id| (id, id)).collect();
+    bytes.clear();
+    card(Some(LOG), &many).encode(MemberId(4999), &mut bytes);
+    assert_eq!(bytes.len(), Card::BYTES_MAX);
+    assert!(Card::decode(&bytes).unwrap().disks.contains_key(&MemberId(4999)));
+}
+
+#[test]
+fn two_of_three_found_a_cluster_only_without_the_flag() {
+    assert!(matches!(
+        attempt(&mut newcomer(1, 10, false), &mut [newcomer(2, 20, false)]),
+        Step::Admitted(_)
+    ));
+    let Step::Wait(wait) = attempt(&mut newcomer(1, 10, true), &mut [newcomer(2, 20, true)]) else {
+        panic!("it does not wait");
+    };
+    assert!(wait.to_string().ends_with("m3 at http://127.0.0.1:3 is missing (silent)"), "{wait}");
+}
+
+#[test]
+fn a_second_attempt_keeps_the_log_that_a_majority_has_accepted() {
+    let mut others = [newcomer(2, 20, false)];
+    let mut first = newcomer(1, 10, false);
+    attempt(&mut first, &mut others);
+    // The founder has lost its disk, so it finds the accepted founding with its former one.
+    let mut second = newcomer(1, 11, false);
+    assert_eq!(attempt(&mut second, &mut others), Step::Wait(Wait::Briefly));
+    let accepted = second.record().vote.clone().unwrap().accepted.unwrap().1;
+    assert_eq!(Some(accepted.log), first.record().log);
+}
+
+#[test]
+fn a_disk_that_is_exchanged_between_two_requests_does_not_count() {
+    let mut own = newcomer(1, 10, true);
+    let mut others = [newcomer(2, 20, true), newcomer(3, 30, true)];
+    let status = own.begin();
+    let prepare = ask(&mut own, status, &mut others);
+    others[1] = newcomer(3, 31, true);
+    assert_eq!(ask(&mut own, prepare, &mut others), Step::Wait(Wait::Briefly));
+}
+
+#[test]
+fn an_empty_disk_takes_no_id_that_is_known_with_another_one() {
+    let replies = || [running(2, &[]), running(3, &[(1, 7)])];
+    assert_eq!(after(false, replies()), Step::Known(MemberId(1)));
+    let Step::Rejoin { request, .. } = after(true, replies()) else { panic!("no rejoin") };
+    assert_eq!((request.member, request.disk, request.is_first_disk), (1, 10, false));
+    assert!(matches!(after(true, [running(2, &[(1, 10)]), Err(String::new())]), Step::Admitted(_)));
+}
+
+#[test]
+fn with_the_flag_an_unknown_disk_needs_all_voters_or_the_leader() {
+    assert!(matches!(after(true, [running(2, &[]), running(3, &[])]), Step::Admitted(_)));
+    let one_is_silent = || [running(2, &[]), Err(String::new())];
+    assert!(
+        matches!(after(true, one_is_silent()), Step::Rejoin { request, .. } if request.is_first_disk)
+    );
+    assert!(matches!(after(false, one_is_silent()), Step::Admitted(_)));
+}
+
+#[test]
+fn the_leader_replaces_a_silent_member_in_one_entry_and_keeps_a_learner_one() {
+    let decide = |learner, member, connected: &[MemberId]| {
+        let store = store(learner);
+        let leader = Leader {
+            own: MemberId(2),
+            leads: true,
+            rejoins: true,
+            members: store.members(),
+            card: &Card::default(),
+            connected,
+            unix_seconds: 1,
+        };
+        leader.decide(&RejoinRequest {
+            member,
+            name: "m1".to_owned(),
+            peer_urls: urls(1),
+            disk: 10,
+            is_first_disk: false,
+        })
+    };
+    for learner in [None, Some(1)] {
+        let Ok(Change::Replace(add)) = decide(learner, 1, &[MemberId(3)]) else {
+            panic!("no entry")
+        };
+        assert_eq!((add.replaces, add.disk, add.is_learner), (1, 10, true));
+        assert_eq!(add.auto_promotes, learner.is_none());
+    }
+    assert!(decide(None, 1, &[MemberId(1), MemberId(3)]).unwrap_err().contains("still answers"));
+    assert!(decide(None, 1, &[]).unwrap_err().contains("too few"));
+    assert!(decide(None, 77, &[MemberId(3)]).unwrap_err().contains("has these peer URLs now"));
+}

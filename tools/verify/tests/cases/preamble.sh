@@ -94,3 +94,31 @@ eventually() {
         back_off $((failed_attempts++))
     done
 }
+
+# Runs urdctl at member N of the three.
+at() { ETCDCTL_ENDPOINTS=127.0.0.1:$((C + 10 * $1)) "$(dirname "$URD")/urdctl" --command-timeout 3s "${@:2}"; }
+# Whether each of these members of the three is ready.
+are_ready() {
+    local n
+    for n; do curl -fsm 3 "http://127.0.0.1:$((C + 10 * n + 2))/readyz" >/dev/null || return 1; done
+}
+# Prints the lines of member N's metrics that begin with this name.
+metric() { curl -sm 3 "http://127.0.0.1:$((C + 10 * $1 + 2))/metrics" | grep "^$2[ {]"; }
+# Whether member N's log has this text.
+logs() { grep -qs -- "$2" "$T/m$1.log"; }
+# Starts the members of the three whose numbers are the characters of the first argument, with the other arguments.
+pid_of=()
+start_members() {
+    local n
+    for n in $(grep -o . <<<"$1"); do
+        one_of_three "$n" "${@:2}"
+        pid_of[n]=$pid
+    done
+}
+# Ends these members of the three with the signal in the first argument.
+end_members() {
+    local n
+    for n in "${@:2}"; do kill "-$1" "${pid_of[n]}"; done
+    for n in "${@:2}"; do wait "${pid_of[n]}"; done
+    true
+} 2>/dev/null

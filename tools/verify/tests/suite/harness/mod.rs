@@ -56,6 +56,7 @@ impl Program {
                 None => installed("etcd", "etcd-server"),
             },
             Program::FirstRelease => releases().join("first/urd"),
+            Program::SecondRelease => releases().join("second/urd"),
             Program::LastRelease => releases().join("last/urd"),
             Program::Subject => std::env::var_os("URD_TEST_SUBJECT")
                 .or_else(|| std::env::var_os("URD_BIN"))
