@@ -170,6 +170,15 @@ groups:
           summary: 'Member {{ $labels.instance }} has damaged files, and has not repaired them.'
           description: 'The log of the member says what it lacks.'
 
+      - alert: UrdHistoryConflict
+        expr: urd_history_conflicts{job="urd"} > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Member {{ $labels.instance }} refuses a member that has different data.'
+          description: 'The log of the member names it, and the two ways out.'
+
       - alert: UrdRepaired
         expr: time() - (urd_repair_last_time_seconds{job="urd"} > 0) < 3600
         labels:

@@ -131,10 +131,10 @@ impl Mismatch {
                 return format!(
                     "member {member} has the disk {found}, and is known with the disk {known}. It has lost its votes and entries, \
                      so it takes no part under this id. Either start it on its former data directory, or move the present one \
-                     away and replace the member: with --auto-rejoin, or by `member remove` and `member add`. See docs/repair.md"
+                     away and replace the member: with --auto-rejoin, or by `member remove` and `member add`. See docs/histories.md"
                 );
             }
         };
-        format!("{cause}. {WAYS_OUT}. See docs/repair.md")
+        format!("{cause}. {WAYS_OUT}. See docs/histories.md")
     }
 }

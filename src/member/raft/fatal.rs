@@ -51,7 +51,7 @@ pub enum Fatal {
     /// The leader has a different entry at a committed index.
     #[error(
         "leader {leader} has a different log entry {index}, but entries up to {committed} are committed here: the two members \
-         have logs of different clusters; check their peer URLs and data directories"
+         have logs of different clusters, or a member runs on an older copy of its directory: see docs/histories.md"
     )]
     Diverged {
         leader: MemberId,

@@ -62,7 +62,7 @@ impl fmt::Display for Wait {
                 "the members were restored from different backups, or with different --bump-revision: restore all from the same one",
             ),
             Self::Histories => f.write_str(
-                "the running members have different histories: stop those whose data shall not count. See docs/repair.md",
+                "the running members have different histories: stop those whose data shall not count. See docs/histories.md",
             ),
             Self::Silence => f.write_str("no other member responds any more"),
             Self::Snapshot => f.write_str("the members that respond have no data yet"),

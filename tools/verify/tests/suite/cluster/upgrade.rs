@@ -9,7 +9,7 @@ use urd_proto::etcdserverpb::response_op::Response;
 use super::load::Load;
 use crate::harness::grpc::prefix_request;
 use crate::harness::{
-    Cluster, FEW_ENTRIES, MANY_PUTS, Program, SETTLE_TIMEOUT, STEADY_LEADER, get_request,
+    Cluster, FEW_ENTRIES, MANY_PUTS, Program, SETTLE_TIMEOUT, STEADY_LEADER, get_request, http,
     incompressible, is_built, only_urd, put_request, wait_for,
 };
 use crate::urdutl;
@@ -22,8 +22,9 @@ const LARGE: (usize, usize) = (1 << 20, 72);
 const SMALL: (usize, usize) = (1 << 10, MANY_PUTS);
 /// The puts use few keys, so that the snapshot is small.
 const KEYS: usize = 8;
-/// The highest cluster version that the last release understands.
-const LAST_RELEASE_VERSION: u64 = 9;
+/// The highest cluster version that the second release understands.
+const SECOND_RELEASE_VERSION: u64 = 9;
+const LAST_RELEASE_VERSION: u64 = 11;
 
 /// Stops a member, which transfers the leadership if it has it, and starts another program on its data. At most two
 /// requests per client may fail: one when its connection ends, one when the leader changes.
@@ -194,12 +195,12 @@ async fn write_through_all(cluster: &Cluster, round: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_of_the_last_release_are_upgraded_one_by_one() {
-    if only_urd("it upgrades Urd") || !is_built(Program::LastRelease) {
+async fn members_of_the_second_release_are_upgraded_one_by_one() {
+    if only_urd("it upgrades Urd") || !is_built(Program::SecondRelease) {
         return;
     }
-    let mut cluster = Cluster::start(Program::LastRelease, 3, &[FEW_ENTRIES, STEADY_LEADER]);
-    cluster.wait_for_version(LAST_RELEASE_VERSION);
+    let mut cluster = Cluster::start(Program::SecondRelease, 3, &[FEW_ENTRIES, STEADY_LEADER]);
+    cluster.wait_for_version(SECOND_RELEASE_VERSION);
     let load = Load::start(&cluster, WRITERS);
     let [one, two, three] = [0, 1, 2].map(|nth| cluster.names()[nth].clone());
     put_text(&cluster, &one, "text/earlier").await;
@@ -211,16 +212,16 @@ async fn members_of_the_last_release_are_upgraded_one_by_one() {
     send_snapshot(&mut cluster, &one, &two, SMALL).await;
     write_through_all(&cluster, "newer leader").await;
     put_text(&cluster, &one, "text/later").await;
-    // The last release cannot decode an entry with a deeper transaction.
+    // The second release cannot decode an entry with a deeper transaction.
     let mut client = cluster.client(&one).await;
     client.txn(nested(urd_proto::txn::DEEP - 2)).await.expect("a transaction");
     let refusal = client.txn(nested(urd_proto::txn::DEEP)).await.expect_err("too deep");
     assert!(refusal.message().contains("need cluster version 10"), "{refusal}");
 
-    // While one member has the last release, the others can go back to it.
+    // While one member has the second release, the others can go back to it.
     exchange(&mut cluster, &load, &two, Program::Subject).await;
-    exchange(&mut cluster, &load, &one, Program::LastRelease).await;
-    assert_eq!(cluster.version(&two), Some(LAST_RELEASE_VERSION));
+    exchange(&mut cluster, &load, &one, Program::SecondRelease).await;
+    assert_eq!(cluster.version(&two), Some(SECOND_RELEASE_VERSION));
     check_texts(&cluster).await;
 
     for name in [&one, &three] {
@@ -230,4 +231,79 @@ async fn members_of_the_last_release_are_upgraded_one_by_one() {
     write_through_all(&cluster, "upgraded").await;
     check_texts(&cluster).await;
     load.check(&cluster).await;
+}
+
+/// The line of a member's metrics with its origin and its timeline.
+fn history(cluster: &Cluster, name: &str) -> Option<String> {
+    let page = http::get(&cluster.endpoint(name), "/metrics").ok()?.body;
+    page.lines().find(|line| line.starts_with("urd_history{")).map(str::to_owned)
+}
+
+/// Kills a member, and starts it with an empty directory.
+fn lose_disk(cluster: &mut Cluster, name: &str) {
+    cluster.kill(name);
+    std::fs::remove_dir_all(cluster.data(name)).expect("remove the data directory");
+    cluster.launch(name);
+    wait_for("a voter that has rejoined", SETTLE_TIMEOUT, || {
+        let ready = http::get(&cluster.endpoint(name), "/readyz").ok()?;
+        (ready.body == "ok\n").then_some(())
+    });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_of_the_last_release_are_upgraded_one_by_one() {
+    if only_urd("it upgrades Urd") || !is_built(Program::LastRelease) {
+        return;
+    }
+    let flags = [FEW_ENTRIES, STEADY_LEADER, "--auto-rejoin"];
+    let mut cluster = Cluster::start(Program::LastRelease, 3, &flags);
+    cluster.wait_for_version(LAST_RELEASE_VERSION);
+    let load = Load::start(&cluster, WRITERS);
+    let [one, two, three] = [0, 1, 2].map(|nth| cluster.names()[nth].clone());
+
+    // Each of the two leads, sends the other a snapshot, and replaces a member of the other release.
+    exchange(&mut cluster, &load, &one, Program::Subject).await;
+    send_snapshot(&mut cluster, &two, &one, SMALL).await;
+    write_through_all(&cluster, "older leader").await;
+    lose_disk(&mut cluster, &one);
+    send_snapshot(&mut cluster, &one, &two, SMALL).await;
+    write_through_all(&cluster, "newer leader").await;
+    lose_disk(&mut cluster, &three);
+    assert_eq!(history(&cluster, &one), None);
+
+    // While one member has the last release, the others can go back to it.
+    exchange(&mut cluster, &load, &two, Program::Subject).await;
+    exchange(&mut cluster, &load, &one, Program::LastRelease).await;
+    assert_eq!(cluster.version(&two), Some(LAST_RELEASE_VERSION));
+
+    for name in [&one, &three] {
+        exchange(&mut cluster, &load, name, Program::Subject).await;
+    }
+    cluster.wait_for_version(u64::from(UNDERSTOOD.highest.0));
+    let given = |name: &String| wait_for("a history", SETTLE_TIMEOUT, || history(&cluster, name));
+    assert_eq!([given(&two), given(&three)], [given(&one), given(&one)]);
+    write_through_all(&cluster, "upgraded").await;
+    load.check(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_cluster_has_a_founder_of_the_last_release() {
+    if only_urd("it mixes releases") || !is_built(Program::LastRelease) {
+        return;
+    }
+    let mut cluster = Cluster::start(Program::Subject, 3, &[]);
+    let names = cluster.names();
+    for name in &names {
+        cluster.kill(name);
+        std::fs::remove_dir_all(cluster.data(name)).expect("remove the data directory");
+    }
+    cluster.set_program(&names[0], Program::LastRelease);
+    let before = cluster.log(&names[0]).len();
+    cluster.launch(&names[0]);
+    let runs =
+        || cluster.log(&names[0])[before..].contains("opened checkpoint and log").then_some(());
+    wait_for("the older founder", SETTLE_TIMEOUT, runs);
+    names[1..].iter().for_each(|name| cluster.launch(name));
+    names.iter().for_each(|name| cluster.wait_until_healthy(name));
+    cluster.wait_for_version(LAST_RELEASE_VERSION);
 }

@@ -44,6 +44,8 @@ pub(crate) enum Program {
     Etcd,
     /// The first release of Urd. Check [`is_built`] before use.
     FirstRelease,
+    /// The second release of Urd, which is the last one with the B+tree. Check [`is_built`] before use.
+    SecondRelease,
     /// The newest release of Urd. Check [`is_built`] before use.
     LastRelease,
 }
