@@ -94,6 +94,7 @@ impl<W: World> Member<W> {
             let dropped = proposals.take_all();
             self.fail(dropped, Unavailable::Stopped);
         }
+        self.membership.identifier.mark_term(&mut self.driver);
         self.membership.propose(&self.world, &self.settings, &mut self.driver, &self.upkeep.space);
     }
 

@@ -51,8 +51,8 @@ pub(super) enum Broken {
     Malformed(#[from] Malformed),
     #[error("{0}")]
     Version(String),
-    #[error("the cluster has recorded another disk of this member")]
-    Disk,
+    #[error("the members have different histories or disks")]
+    Refuted,
 }
 
 impl Broken {

@@ -30,6 +30,7 @@ const PEER_HELLO_BYTES_MAX: usize = 4 * 1024;
 const PEER_CONTROL_BYTES_MAX: usize = 64 * 1024;
 
 const _: () = assert!(Card::BYTES_MAX <= limits::UNKNOWN_PEER_REQUEST_BYTES_MAX);
+const _: () = assert!(Card::BYTES_MAX <= PEER_CONTROL_BYTES_MAX);
 
 /// The refusal to send to the dialling side.
 type Refused = (RefusalReason, String);
@@ -127,6 +128,7 @@ impl Shared {
         if !has_card || matches!(compared, Ok(()) | Err(Mismatch::Disk { .. })) {
             self.check_hello(peers, hello)?;
         }
+        // The peer's connections stay: the refused process may run elsewhere, beside the member that has its id.
         compared.map_err(|mismatch| (RefusalReason::History, self.report(hello.from, mismatch)))?;
         let Some(peer) = peers.get(hello.from) else { return Ok(()) };
         peer.meet(self, &card).await.map_err(|text| (RefusalReason::Busy, text))
@@ -269,6 +271,12 @@ async fn take_messages(
                 let is_append = message.get_msg_type() == MessageType::MsgAppend;
                 peer.traffic.borrow_mut().received_appends += u64::from(is_append);
                 shared.handler.message(message);
+            }
+            Kind::Card => {
+                if let Err(mismatch) = shared.compare(peer.id, &frame::card(&body)?) {
+                    peer.refute(shared, mismatch);
+                    return Err(Broken::Refuted);
+                }
             }
             Kind::Ping => {
                 check_ping(&body)?;

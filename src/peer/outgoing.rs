@@ -155,14 +155,14 @@ impl Remote {
         let compared = shared.compare(self.id, &card);
         let (understood, priority) = verdict.map_err(|refusal| {
             if let (RefusalReason::History, Err(mismatch)) = (refusal.reason, compared) {
-                shared.report(self.id, mismatch);
+                self.refute(shared, mismatch);
             }
             Ended::Refused(refusal)
         })?;
         self.priority.set(priority);
         self.understood.set(Some(understood));
         shared.check_versions(self.id, understood).map_err(Ended::Broken)?;
-        compared.map_err(|mismatch| Ended::Broken(shared.report(self.id, mismatch)))?;
+        compared.map_err(|mismatch| Ended::Broken(self.refute(shared, mismatch)))?;
         self.meet(shared, &card).await.map_err(Ended::Broken)?;
         Ok((reader, writer))
     }
@@ -222,7 +222,7 @@ impl Remote {
         }
         let sent = async {
             match self.queue(purpose) {
-                Some(queue) => self.send_messages(shared, queue, &writer).await,
+                Some(queue) => self.send_messages(shared, purpose, queue, &writer).await,
                 None => self.send_requests(shared, &writer).await,
             }
         };
@@ -259,6 +259,7 @@ impl Remote {
     async fn send_messages(
         &self,
         shared: &Shared,
+        purpose: Purpose,
         queue: &MessageQueue,
         writer: &Writer,
     ) -> Result<(), Broken> {
@@ -268,6 +269,9 @@ impl Remote {
         loop {
             self.check_handshake(shared)?;
             out.clear();
+            if purpose == Purpose::Control && self.needs_card.take() && self.knows_cards() {
+                frame::put(&mut out, Kind::Card, |out| out.extend(shared.card()));
+            }
             while out.len() < PEER_GATHER_BYTES
                 && let Some(message) = queue.pop()
             {

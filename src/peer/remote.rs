@@ -7,12 +7,11 @@ use std::time::Instant;
 
 use raft::eraftpb::{Message, MessageType};
 use tokio::sync::Notify;
-use urd_base::history::DiskId;
 use urd_base::ids::MemberId;
 use urd_base::random::SplitMix64;
 use urd_base::traffic::PeerTraffic;
 use urd_base::version::{Feature, Range};
-use urd_member::admission::Card;
+use urd_member::admission::{Card, Mismatch};
 
 use super::address::Address;
 use super::connection::Broken;
@@ -20,14 +19,6 @@ use super::frame::Purpose;
 use super::queue::{MessageQueue, Requests};
 use super::refused::Logged;
 use super::shared::Shared;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ShownDisk {
-    None,
-    Accepted(DiskId),
-    /// The store has recorded another disk since the handshake.
-    Refuted,
-}
 
 pub(super) struct Remote {
     pub(super) id: MemberId,
@@ -45,8 +36,10 @@ pub(super) struct Remote {
     /// The protocol versions that the peer's release understands, from its last handshake. `None` before the first one.
     pub(super) understood: Cell<Option<Range>>,
     pub(super) priority: Cell<u32>,
-    /// The disk that the peer has shown in its last handshake.
-    pub(super) disk: Cell<ShownDisk>,
+    /// This member's card has changed since it was last sent on the control connection.
+    pub(super) needs_card: Cell<bool>,
+    /// The cards have disagreed since the last handshake that succeeded.
+    is_refuted: Cell<bool>,
     /// The peer was removed. Its connections end when everything in the queues is written.
     pub(super) is_leaving: Cell<bool>,
     /// Wakes the peer's incoming connections, so that they end if the peer was removed or its release is too old.
@@ -69,7 +62,8 @@ impl Remote {
             incoming_since: Cell::new(None),
             understood: Cell::new(None),
             priority: Cell::new(0),
-            disk: Cell::new(ShownDisk::None),
+            needs_card: Cell::new(false),
+            is_refuted: Cell::new(false),
             is_leaving: Cell::new(false),
             left: Notify::new(),
             logged: Logged::default(),
@@ -80,6 +74,10 @@ impl Remote {
     /// Whether the peer's release can resume a broken snapshot transfer on a new connection.
     pub(super) fn can_resume(&self) -> bool {
         self.understood.get().is_some_and(|range| range.highest.has(Feature::FileSnapshots))
+    }
+
+    pub(super) fn knows_cards(&self) -> bool {
+        self.understood.get().is_some_and(|range| range.highest.has(Feature::Histories))
     }
 
     /// Queues a raft message, or drops it if the queue is full. Returns false only if it dropped a `MsgAppend`.
@@ -140,17 +138,22 @@ impl Remote {
 
     /// Records the disk on the peer's card, which agrees with this member's. Nothing may be taken from the peer before this ends.
     pub(super) async fn meet(&self, shared: &Shared, card: &Card) -> Result<(), String> {
-        let disk = card.disks.get(&self.id).copied();
-        self.disk.set(disk.map_or(ShownDisk::None, ShownDisk::Accepted));
+        self.is_refuted.set(false);
         let stored = Rc::clone(&shared.records).meet(self.id, card).await;
         stored.map_err(|error| format!("cannot record the disk of member {}: {error}", self.id))
     }
 
-    /// Fails if the last handshake no longer holds: the peer's release is too old for the cluster version, or its disk is not the
-    /// recorded one.
+    /// Ends all connections with the peer, because its card does not agree with this member's.
+    pub(super) fn refute(&self, shared: &Shared, mismatch: Mismatch) -> String {
+        self.is_refuted.set(true);
+        self.wake_connections();
+        shared.report(self.id, mismatch)
+    }
+
+    /// Fails if the last handshake no longer holds: the peer's release is too old for the cluster version, or the cards disagree.
     pub(super) fn check_handshake(&self, shared: &Shared) -> Result<(), Broken> {
-        if self.disk.get() == ShownDisk::Refuted {
-            return Err(Broken::Disk);
+        if self.is_refuted.get() {
+            return Err(Broken::Refuted);
         }
         let Some(understood) = self.understood.get() else { return Ok(()) };
         shared.check_versions(self.id, understood).map_err(Broken::Version)

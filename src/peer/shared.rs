@@ -163,7 +163,7 @@ impl Shared {
         self.records.conflict(peer, &explanation);
         match mismatch {
             Mismatch::Disk { member, .. } => format!("member {member} is known with another disk"),
-            Mismatch::History { .. } | Mismatch::Split { .. } => {
+            Mismatch::History { .. } | Mismatch::Fork { .. } | Mismatch::Split { .. } => {
                 "the members have different histories".to_owned()
             }
         }

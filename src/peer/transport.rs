@@ -1,6 +1,5 @@
 //! This member's connections with its peers, as the server uses them.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -8,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft::eraftpb::Message;
-use urd_base::history::DiskId;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::limits;
 use urd_base::traffic::PeerTraffic;
@@ -22,7 +20,7 @@ use super::error::{RequestError, SnapshotError};
 use super::frame::{Hello, Kind, Numbered, Purpose};
 use super::outgoing::{Ended, dial};
 use super::records::Records;
-use super::remote::{Peers, Remote, ShownDisk};
+use super::remote::{Peers, Remote};
 use super::shared::{Handler, Options, Shared};
 use super::{incoming, refused, snapshot_sender};
 
@@ -149,15 +147,11 @@ impl Transport {
         }
     }
 
-    /// Ends the connections with peers that have shown another disk than the one in `recorded`.
-    pub fn require_disks(&self, recorded: &BTreeMap<MemberId, DiskId>) {
+    /// Shows this member's card to all peers again, because it has changed.
+    pub fn show_card(&self) {
         for peer in self.peers.0.borrow().values() {
-            if let ShownDisk::Accepted(shown) = peer.disk.get()
-                && recorded.get(&peer.id).is_some_and(|disk| *disk != shown)
-            {
-                peer.disk.set(ShownDisk::Refuted);
-                peer.wake_connections();
-            }
+            peer.needs_card.set(true);
+            peer.control.wake.notify_one();
         }
     }
 

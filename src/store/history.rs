@@ -22,7 +22,22 @@ use super::keys;
 use super::store::Store;
 use super::view::View;
 
-/// Records the disks of members, or begins a timeline. Needs `Feature::Histories`.
+/// Most marks that a store keeps. A further one drops the oldest.
+pub const MARKS_MAX: usize = 128;
+
+/// A random number with which a leader begins its term, so that members can tell two terms with the same number apart.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
+pub struct Mark {
+    /// The index of the entry that has the mark.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    #[prost(fixed64, tag = "3")]
+    pub number: u64,
+}
+
+/// Records the disks of members, marks a term, or begins a timeline. Needs `Feature::Histories`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Identify {
     /// The store's next [`History`], encoded. Empty if the history stays.
@@ -34,6 +49,8 @@ pub struct Identify {
     /// Disks by member. A member that has a recorded disk keeps it.
     #[prost(btree_map = "fixed64, fixed64", tag = "3")]
     disks: BTreeMap<u64, u64>,
+    #[prost(message, optional, tag = "4")]
+    pub mark: Option<Mark>,
 }
 
 impl Identify {
@@ -41,7 +58,12 @@ impl Identify {
     #[must_use]
     pub fn history(current: Option<&History>, next: &History) -> Self {
         let after = current.map_or(0, |current| current.timeline.0);
-        Self { history: next.encode(), after, disks: BTreeMap::new() }
+        Self { history: next.encode(), after, ..Self::default() }
+    }
+
+    #[must_use]
+    pub fn of_mark(mark: Mark) -> Self {
+        Self { mark: Some(mark), ..Self::default() }
     }
 
     /// Adds the disks of members to the request.
@@ -74,6 +96,14 @@ impl Identify {
                 engine.insert(keys::LOG_ID_KEY, &log.encode());
             }
         }
+        if let Some(Mark { index, term, number }) = self.mark {
+            if let Some(oldest) = recorded.marks.first()
+                && recorded.marks.len() >= MARKS_MAX
+            {
+                engine.remove(&keys::mark(oldest.index));
+            }
+            engine.insert(&keys::mark(index), &[term.to_be_bytes(), number.to_be_bytes()].concat());
+        }
         for (member, disk) in self.disks() {
             if !recorded.disks.contains_key(&member) {
                 write_disk(engine, member, disk);
@@ -82,7 +112,7 @@ impl Identify {
     }
 }
 
-/// The history, the id of the log and the disks, as the store's tables have them.
+/// The history, the id of the log, the disks and the marks, as the store's tables have them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Recorded {
     /// `None` until a cluster of an earlier release has got its history, and for a backup that has none.
@@ -90,6 +120,8 @@ pub struct Recorded {
     /// `None` while there is no history, and for restored data until their cluster is formed.
     pub log: Option<LogId>,
     pub disks: BTreeMap<MemberId, DiskId>,
+    /// The newest marks, in the order of the log.
+    pub marks: Vec<Mark>,
 }
 
 impl Recorded {
@@ -101,6 +133,16 @@ impl Recorded {
         }
         if let Some(bytes) = reader.get(keys::LOG_ID_KEY) {
             recorded.log = Some(LogId::decode(bytes)?);
+        }
+        for (key, value) in reader.cursor_at(&keys::mark(0)) {
+            let Some(index) = keys::mark_key(key) else { break };
+            let (term, number) = value.split_first_chunk::<8>()?;
+            let term = u64::from_be_bytes(*term);
+            recorded.marks.push(Mark {
+                index,
+                term,
+                number: u64::from_be_bytes(number.try_into().ok()?),
+            });
         }
         for (key, value) in reader.cursor_at(&keys::disk(MemberId(0))) {
             let Some(member) = keys::disk_key(key) else { break };

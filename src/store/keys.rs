@@ -21,6 +21,7 @@
 //! | `compressed` | `0D` | nothing; it exists if there may be [compressed values](super::compressed) |
 //! | `history` | `0E` | the [history](urd_base::history) of the data |
 //! | `history` | `0E 00` | the [id of the raft log](urd_base::history::LogId) |
+//! | `history` | `0E 01`, index (8) | the [mark](super::history::Mark) at that index: term (8), number (8) |
 //! | `disk` | `0F`, member (8) | the id of the member's disk (8, little-endian) |
 //! | `v2 expiring` | `10`, expiration (8), created index (8), node's name | nothing |
 //! | `v2 node` | `11`, node's name | [`v2::record`](super::v2) |
@@ -73,7 +74,7 @@ pub(super) const HOLD_KEY: &[u8] = &[MIRROR, 0];
 pub(super) const DOWNGRADE_KEY: &[u8] = &[DOWNGRADE];
 pub(super) const COMPRESSED_KEY: &[u8] = &[COMPRESSED];
 pub(super) const HISTORY_KEY: &[u8] = &[HISTORY];
-/// `LOG_ID_KEY..DISKS_END` spans the id of the log and the table `disk`.
+/// `LOG_ID_KEY..DISKS_END` spans the id of the log, the marks and the table `disk`.
 pub(super) const LOG_ID_KEY: &[u8] = &[HISTORY, 0];
 pub(super) const DISKS_END: &[u8] = &[DISK + 1];
 pub(super) const V2_NUMBERS_KEY: &[u8] = &[V2_NUMBERS];
@@ -107,6 +108,15 @@ pub(super) fn removed(id: MemberId) -> [u8; 9] {
 /// The member id in a `removed` key; `None` if the key is of another table.
 pub(super) fn removed_key(key: &[u8]) -> Option<MemberId> {
     number(REMOVED, key).map(MemberId)
+}
+
+pub(super) fn mark(index: u64) -> Vec<u8> {
+    [&[HISTORY, 1][..], &index.to_be_bytes()].concat()
+}
+
+/// The index in the key of a mark; `None` for any other key.
+pub(super) fn mark_key(key: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(key.strip_prefix(&[HISTORY, 1])?.try_into().ok()?))
 }
 
 pub(super) fn disk(id: MemberId) -> [u8; 9] {
@@ -173,7 +183,7 @@ pub(super) fn is_sound(key: &[u8], value: &[u8]) -> bool {
         Some(&MIRROR) => matches!(key.len(), 1 | 5) || key == HOLD_KEY,
         Some(&DOWNGRADE) => key == DOWNGRADE_KEY,
         Some(&COMPRESSED) => key == COMPRESSED_KEY,
-        Some(&HISTORY) => key == HISTORY_KEY || key == LOG_ID_KEY,
+        Some(&HISTORY) => key == HISTORY_KEY || key == LOG_ID_KEY || mark_key(key).is_some(),
         Some(&ALARM) => alarm_key(key).is_some(),
         _ => false,
     }

@@ -73,7 +73,9 @@ impl Agent {
     pub fn send(&self, request: HttpRequest) -> Result<Answer, Error> {
         let (reply, replied) = oneshot::channel();
         self.0.send((request, reply)).ok();
-        block_on(replied).unwrap_or_else(|ended| Err(Error::Broken(io::Error::other(ended))))
+        // The caller may be a task of tokio. Its budget would run out, and never be refilled while this call blocks it.
+        let answered = block_on(tokio::task::coop::unconstrained(replied));
+        answered.unwrap_or_else(|ended| Err(Error::Broken(io::Error::other(ended))))
     }
 }
 

@@ -2,9 +2,10 @@
 //!
 //! ```text
 //! card    length of the log's id 1 (0: none) | the id | number of disks 4 | for each: member 8 | disk 8
+//!         | applied 8 | its term 8 | number of marks 4 | for each: index 8 | term 8 | number 8
 //! ```
 //!
-//! Numbers are little-endian. Bytes after the last disk are ignored, so that a later release can append.
+//! Numbers are little-endian. Bytes after the last mark are ignored, so that a later release can append.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +13,9 @@ use bytes::{Buf, BufMut};
 use serde::{Deserialize, Serialize};
 use urd_base::history::{DiskId, LogId};
 use urd_base::ids::MemberId;
+use urd_store::history::{MARKS_MAX, Mark};
+
+use super::marks::Marks;
 
 /// Most disks on an encoded card. A cluster has one for each member that it has ever had.
 const DISKS_MAX: usize = 2048;
@@ -21,6 +25,7 @@ const DISKS_MAX: usize = 2048;
 pub struct Card {
     pub log: Option<LogId>,
     pub disks: BTreeMap<MemberId, DiskId>,
+    pub marks: Marks,
 }
 
 /// Why two members must not exchange messages.
@@ -28,6 +33,8 @@ pub struct Card {
 pub enum Mismatch {
     /// They have different logs. `None` is a log that has no id yet.
     History { own: Option<LogId>, other: Option<LogId> },
+    /// They have one log, and have applied different entries at `index`, or before it.
+    Fork { index: u64 },
     /// They know different disks of `member`, which is a third one. So each may have committed entries that the other lacks.
     Split { member: MemberId, own: DiskId, other: DiskId },
     /// `member`, which is one of the two, has another disk than the other one knows.
@@ -36,7 +43,7 @@ pub enum Mismatch {
 
 impl Card {
     /// Most bytes of an encoded card.
-    pub const BYTES_MAX: usize = 1 + LogId::BYTES + 4 + 16 * DISKS_MAX;
+    pub const BYTES_MAX: usize = 1 + LogId::BYTES + 4 + 16 * DISKS_MAX + 20 + 24 * MARKS_MAX;
 
     /// Compares the card of the member `own` with `other`, the card of `peer`. Both members get the same verdict.
     ///
@@ -45,6 +52,9 @@ impl Card {
     pub fn check(&self, own: MemberId, peer: MemberId, other: &Self) -> Result<(), Mismatch> {
         if !may_share(self.log, other.log) {
             return Err(Mismatch::History { own: self.log, other: other.log });
+        }
+        if let Some(index) = self.marks.fork(&other.marks) {
+            return Err(Mismatch::Fork { index });
         }
         let mut verdict = Ok(());
         for (&member, &there) in &other.disks {
@@ -76,6 +86,15 @@ impl Card {
             out.put_u64_le(member.0);
             out.put_u64_le(disk.0);
         }
+        out.put_u64_le(self.marks.applied);
+        out.put_u64_le(self.marks.term);
+        let marks = &self.marks.newest[self.marks.newest.len().saturating_sub(MARKS_MAX)..];
+        out.put_u32_le(u32::try_from(marks.len()).expect("invariant: there are MARKS_MAX at most"));
+        for mark in marks {
+            [mark.index, mark.term, mark.number]
+                .into_iter()
+                .for_each(|number| out.put_u64_le(number));
+        }
     }
 
     /// Decodes untrusted bytes. `None` if they are not a card.
@@ -92,7 +111,15 @@ impl Card {
             let disk = DiskId::unless_zero(bytes.try_get_u64_le().ok()?)?;
             disks.insert(member, disk);
         }
-        Some(Self { log, disks })
+        let applied = bytes.try_get_u64_le().ok()?;
+        let term = bytes.try_get_u64_le().ok()?;
+        let mut newest = Vec::new();
+        for _ in 0..bytes.try_get_u32_le().ok()? {
+            let index = bytes.try_get_u64_le().ok()?;
+            let term = bytes.try_get_u64_le().ok()?;
+            newest.push(Mark { index, term, number: bytes.try_get_u64_le().ok()? });
+        }
+        Some(Self { log, disks, marks: Marks { applied, term, newest } })
     }
 }
 
@@ -122,6 +149,10 @@ impl Mismatch {
                 "members {own} and {peer} have different histories: {own} has {}, and {peer} has {}",
                 describe(here),
                 describe(other)
+            ),
+            Self::Fork { index } => format!(
+                "members {own} and {peer} have different histories: they have applied different entries up to {index}, as after a \
+                 start on older copies of data directories"
             ),
             Self::Split { member, own: here, other } => format!(
                 "members {own} and {peer} may have different histories: {own} knows member {member} with the disk {here}, and \

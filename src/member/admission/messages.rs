@@ -2,13 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 use urd_base::history::DiskId;
+use urd_base::identity::Identity;
 use urd_base::ids::{ClusterId, MemberId};
-use urd_base::version::Version;
+use urd_store::View;
 use urd_store::history::Seed;
-use urd_store::members::{Member, Members};
+use urd_store::members::Member;
 
 use super::card::Card;
 use super::founding::{Ballot, Founding, Vote};
+use super::marks::Marks;
 use super::record::DiskRecord;
 
 /// A request of a [`Newcomer`](super::Newcomer). A running member responds to each one with [`Response::Running`].
@@ -57,8 +59,6 @@ pub struct Running {
     pub card: Card,
     pub founding: Option<Founding>,
     pub has_leader: bool,
-    /// The index of the entry after which the cluster had `members`.
-    pub applied: u64,
     /// The cluster version, or 0 if it is not known.
     pub version: u8,
     /// Empty until a member that has joined gets its snapshot. The list is sent in the form that all releases know.
@@ -67,18 +67,17 @@ pub struct Running {
 }
 
 impl Running {
-    /// The response of the member `own`, which has `record` and a store with `members`, without its place in the log.
+    /// The response of the member with `identity`, which has `record` and has published `view`.
     #[must_use]
-    pub fn new(cluster: ClusterId, own: MemberId, record: &DiskRecord, members: &Members) -> Self {
-        let Version(version) = members.version();
+    pub fn new(identity: Identity, record: &DiskRecord, view: &View, has_leader: bool) -> Self {
         Self {
-            cluster,
-            member: own,
-            card: record.card(own),
+            cluster: identity.cluster,
+            member: identity.member,
+            card: record.card(identity.member, Marks::of(view)),
             founding: record.founding.clone(),
-            version,
-            members: members.to_vec(),
-            ..Self::default()
+            has_leader,
+            version: view.members().version().0,
+            members: view.members().to_vec(),
         }
     }
 }

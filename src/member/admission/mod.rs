@@ -9,8 +9,8 @@
 //!    log of an earlier release, or of etcd, gets its id from an entry.
 //! 2. **A member records a peer's disk durably before it takes a message of that peer.** The leader also writes the disks to the
 //!    log, so that members which have never met the peer know its disk.
-//! 3. **Two members exchange nothing unless their [`Card`]s agree**: in the id of the log, and in the disk of each member that
-//!    both know.
+//! 3. **Two members exchange nothing unless their [`Card`]s agree**: in the id of the log, in the disk of each member that
+//!    both know, and in the [`Marks`] of the entries that both have applied. A member shows its card again when it changes.
 //! 4. **An empty disk takes no id that is known with another disk.** It [replaces](rejoin) that member under a new id instead.
 //!
 //! # What cannot be known
@@ -18,10 +18,12 @@
 //! - Without `--auto-rejoin`, an empty disk takes an id that no *reachable* member knows, as in etcd. If only members that are down
 //!   have met the former disk, its writes can be lost. When those members return, rule 3 keeps them apart, with their data.
 //!   With the flag, the disk waits until all other voters have responded, or until a leader has written the disk to the log.
-//! - A copy of a directory has the id of its original. An older copy is noticed only by a leader that has its acknowledgements.
+//! - A copy of a directory has the id of its original. An older copy can form a majority with members that lag, or with other
+//!   copies, and so lose writes. Members that have applied those writes then stay apart by their marks.
 
 mod card;
 pub mod founding;
+mod marks;
 mod messages;
 mod newcomer;
 mod record;
@@ -30,6 +32,7 @@ pub mod rejoin;
 mod tests;
 
 pub use self::card::{Card, Mismatch};
+pub use self::marks::Marks;
 pub use self::messages::{Founder, Request, Response, Running};
 pub use self::newcomer::{Admitted, Newcomer, Plan, Reply, Role, Step, Wait};
 pub use self::record::DiskRecord;

@@ -18,7 +18,6 @@ use urd_store::history::Seed;
 use urd_store::members::Member;
 
 pub use self::wait::Wait;
-use super::card::Card;
 use super::founding::{Ballot, Founding, Vote};
 use super::messages::{Founder, Request, Response, Running};
 use super::record::DiskRecord;
@@ -341,8 +340,7 @@ impl Newcomer {
             let is_restored = self.record.seed.is_some();
             return Step::Wait(if is_restored { Wait::OtherBackups } else { Wait::Briefly });
         }
-        let card = Card { log: Some(founding.log), disks: founding.disks.clone() };
-        self.record.admit(card, Some(founding));
+        self.record.admit(Some(founding.log), founding.disks.clone(), Some(founding));
         Step::Admitted(Admitted { identity: own, running: None })
     }
 

@@ -10,6 +10,7 @@ use urd_store::history::{Recorded, Seed};
 
 use super::card::Card;
 use super::founding::{Founding, Vote};
+use super::marks::Marks;
 
 /// The identity of a data directory. After each change its owner must store it durably, before anything else depends on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,19 +68,24 @@ impl DiskRecord {
     }
 
     /// Binds the directory to a log. The vote stays, for the case that this start is interrupted.
-    pub(super) fn admit(&mut self, card: Card, founding: Option<Founding>) {
-        self.log = card.log;
-        self.disks = card.disks;
+    pub(super) fn admit(
+        &mut self,
+        log: Option<LogId>,
+        disks: BTreeMap<MemberId, DiskId>,
+        founding: Option<Founding>,
+    ) {
+        self.log = log;
+        self.disks = disks;
         self.founding = founding;
         self.seed = None;
     }
 
-    /// The card that the member `own` shows to its peers.
+    /// The card that the member `own` shows to its peers, while its store has `marks`.
     #[must_use]
-    pub fn card(&self, own: MemberId) -> Card {
+    pub fn card(&self, own: MemberId, marks: Marks) -> Card {
         let mut disks = self.disks.clone();
         disks.insert(own, self.disk);
-        Card { log: self.log, disks }
+        Card { log: self.log, disks, marks }
     }
 
     /// Records the disk that `peer` has shown, unless one is known. The cards of both members must agree.

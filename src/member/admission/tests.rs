@@ -6,6 +6,7 @@ use urd_base::history::{DiskId, LogId, Origin, Timeline};
 use urd_base::identity::{Identity, InitialMember};
 use urd_base::ids::{ClusterId, MemberId};
 use urd_store::Store;
+use urd_store::history::{MARKS_MAX, Mark};
 use urd_store::members::Member;
 
 use super::rejoin::{Change, Leader, RejoinRequest};
@@ -19,7 +20,12 @@ fn urls(id: u64) -> Vec<String> {
 
 fn card(log: Option<LogId>, disks: &[(u64, u64)]) -> Card {
     let disks = disks.iter().map(|(member, disk)| (MemberId(*member), DiskId(*disk)));
-    Card { log, disks: disks.collect() }
+    Card { log, disks: disks.collect(), ..Card::default() }
+}
+
+fn marks(applied: u64, term: u64, newest: &[(u64, u64, u64)]) -> Marks {
+    let newest = newest.iter().map(|&(index, term, number)| Mark { index, term, number });
+    Marks { applied, term, newest: newest.collect() }
 }
 
 /// The founder `id` of three, with the disk `disk`.
@@ -74,7 +80,8 @@ fn running(id: u64, disks: &[(u64, u64)]) -> Reply {
         disks: card(None, disks).disks,
         ..DiskRecord::new(DiskId(id))
     };
-    Ok(Response::Running(Running::new(ClusterId(9), MemberId(id), &record, store(None).members())))
+    let identity = Identity { cluster: ClusterId(9), member: MemberId(id) };
+    Ok(Response::Running(Running::new(identity, &record, &store(None).view(), false)))
 }
 
 fn after(rejoins: bool, replies: [Reply; 2]) -> Step {
@@ -114,7 +121,7 @@ fn both_members_judge_their_cards_alike() {
 #[test]
 fn only_a_whole_card_is_decoded_and_it_always_has_the_own_disk() {
     let mut bytes = Vec::new();
-    let small = card(Some(LOG), &[(1, 1), (2, 2)]);
+    let small = Card { marks: marks(9, 3, &[(3, 2, 7)]), ..card(Some(LOG), &[(1, 1), (2, 2)]) };
     small.encode(MemberId(2), &mut bytes);
     assert_eq!(Card::decode(&bytes), Some(small));
     assert!((0..bytes.len()).all(|length| Card::decode(&bytes[..length]).is_none()));
@@ -122,8 +129,22 @@ fn only_a_whole_card_is_decoded_and_it_always_has_the_own_disk() {
     let many: Vec<(u64, u64)> = (1..5000).map(|id| (id, id)).collect();
     bytes.clear();
     card(Some(LOG), &many).encode(MemberId(4999), &mut bytes);
-    assert_eq!(bytes.len(), Card::BYTES_MAX);
+    assert!(bytes.len() <= Card::BYTES_MAX);
     assert!(Card::decode(&bytes).unwrap().disks.contains_key(&MemberId(4999)));
+}
+
+#[test]
+fn marks_tell_a_fork_from_a_member_that_lags() {
+    let ahead = marks(30, 3, &[(3, 2, 7), (21, 3, 8)]);
+    for lagging in [Marks::default(), marks(19, 2, &[(3, 2, 7)]), marks(20, 3, &[(3, 2, 7)])] {
+        assert_eq!((ahead.fork(&lagging), lagging.fork(&ahead)), (None, None));
+    }
+    let same_term = marks(30, 3, &[(3, 2, 7), (21, 3, 9)]);
+    for forked in [same_term, marks(20, 2, &[(3, 2, 7)]), marks(25, 2, &[(3, 2, 7)])] {
+        assert_eq!((ahead.fork(&forked), forked.fork(&ahead)), (Some(21), Some(21)));
+    }
+    let many: Vec<_> = (100..).take(MARKS_MAX).map(|number| (2 * number, number, 1)).collect();
+    assert_eq!(marks(9999, 999, &many).fork(&ahead), None, "the older marks are forgotten");
 }
 
 #[test]

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use tokio::sync::Mutex;
 use urd_base::history::DiskId;
 use urd_base::ids::MemberId;
-use urd_member::admission::{Card, DiskRecord};
+use urd_member::admission::{Card, DiskRecord, Marks};
 use urd_runtime as runtime;
 use urd_store::history::Recorded;
 
 use super::disk_file;
-use crate::api::conflicts::Conflicts;
 use crate::peer::{Records, Stored};
+use crate::server::shard::Shared;
 
 pub struct Roster {
     own: MemberId,
@@ -24,7 +24,8 @@ pub struct Roster {
     durable: RefCell<DiskRecord>,
     /// Held while the files are written.
     writing: Mutex<()>,
-    conflicts: Arc<Conflicts>,
+    /// `None` during a repair, when no store is open.
+    shared: Option<Arc<Shared>>,
 }
 
 impl Roster {
@@ -33,11 +34,11 @@ impl Roster {
         own: MemberId,
         state_dir: PathBuf,
         record: DiskRecord,
-        conflicts: Arc<Conflicts>,
+        shared: Option<Arc<Shared>>,
     ) -> Rc<Self> {
         let durable = RefCell::new(record.clone());
         let record = RefCell::new(record);
-        Rc::new(Self { own, state_dir, record, durable, writing: Mutex::new(()), conflicts })
+        Rc::new(Self { own, state_dir, record, durable, writing: Mutex::new(()), shared })
     }
 
     pub fn record(&self) -> DiskRecord {
@@ -77,17 +78,18 @@ impl Roster {
 
 impl Records for Roster {
     fn card(&self) -> Card {
-        self.record.borrow().card(self.own)
+        let marks = self.shared.as_ref().map(|shared| Marks::of(&shared.published.load().view));
+        self.record.borrow().card(self.own, marks.unwrap_or_default())
     }
 
     fn meet(self: Rc<Self>, peer: MemberId, card: &Card) -> Stored {
-        self.conflicts.end(peer);
+        self.shared.iter().for_each(|shared| shared.metrics.conflicts.end(peer));
         self.record.borrow_mut().meet(peer, card);
         let is_durable = self.durable.borrow().disks.get(&peer).copied() == self.disk_of(peer);
         Box::pin(async move { if is_durable { Ok(()) } else { self.store().await } })
     }
 
     fn conflict(&self, peer: MemberId, explanation: &str) {
-        self.conflicts.report(peer, explanation);
+        self.shared.iter().for_each(|shared| shared.metrics.conflicts.report(peer, explanation));
     }
 }

@@ -1,8 +1,9 @@
-//! Runs a [`Newcomer`] at a start: opens the peer port, sends its requests, and stores its record, until it has decided.
+//! Runs a [`Newcomer`] at a start: serves the peer port, sends its requests, and stores its record, until it has decided.
 //!
 //! No shard exists yet, so the record is written with blocking calls. That also keeps a response from overtaking the write.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
+use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -33,9 +34,9 @@ use crate::server::listeners::peer_port;
 use crate::server::start::member_list::MemberList;
 use crate::server::start::resolver::Resolver;
 use crate::server::start::{bootstrap, discovery, options};
-use crate::system::executor;
 use crate::system::service_manager::ServiceManager;
 use crate::system::stop::{POLL_INTERVAL, Stop};
+use crate::system::{SystemError, executor};
 
 const STATUS: &str = "asking the other members of the cluster";
 /// The pause between two attempts grows from the first of these to the second.
@@ -50,6 +51,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy)]
 pub struct Start<'a> {
     pub certificates: &'a Certificates,
+    /// The ports for clients and peers, which the first session opens. As in etcd, clients' connections wait there.
+    pub listeners: &'a OnceCell<Listeners>,
     pub cpus: &'a [usize],
     pub stop: &'a Stop,
     pub manager: &'a ServiceManager,
@@ -94,7 +97,7 @@ pub fn run(
     record: DiskRecord,
     start: Start<'_>,
 ) -> Result<Decision, RunError> {
-    let Start { certificates, cpus, stop, manager } = start;
+    let Start { certificates, cpus, stop, manager, .. } = start;
     let is_alone = plan.founders.len() == 1;
     let random = random::unpredictable().map_err(RunError::Random)?;
     let newcomer = Newcomer::new(plan, record, random);
@@ -106,8 +109,7 @@ pub fn run(
     if is_alone {
         return session.decide_alone(newcomer);
     }
-    // Try all ports, so that a member which cannot serve takes no part.
-    let listeners = Listeners::open(config, Vec::new(), certificates, stop)?.peers;
+    let listeners = peer_ports(config, start)?;
     tracing::info!("asking the other members for the members of the cluster");
     let (sender, ended) = mpsc::channel();
     let body = move || async move { drop(sender.send(session.run(newcomer, listeners).await)) };
@@ -120,6 +122,21 @@ pub fn run(
         }
         manager.starting(STATUS);
     }
+}
+
+/// Opens all ports, so that a member which cannot serve takes no part. Returns second descriptors of those for peers.
+fn peer_ports(config: &Config, start: Start<'_>) -> Result<Vec<Listening>, RunError> {
+    let listeners = match start.listeners.get() {
+        Some(listeners) => listeners,
+        None => {
+            let opened = Listeners::open(config, Vec::new(), start.certificates, start.stop)?;
+            start.listeners.get_or_init(|| opened)
+        }
+    };
+    let copy = |(bound, options): &Listening| Ok((bound.try_clone()?, options.clone()));
+    let copies: io::Result<_> = listeners.peers.iter().map(copy).collect();
+    Ok(copies
+        .map_err(|error| SystemError::Executor { what: format!("serve the peers: {error}") })?)
 }
 
 #[derive(Clone)]

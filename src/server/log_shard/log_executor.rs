@@ -195,7 +195,7 @@ impl LogExecutor {
         if let Some(history) = driver.members().history() {
             tracing::info!(origin = %history.origin, timeline = %history.timeline, disk = %record.disk, "opened the data");
         }
-        Ok(Roster::new(own, state_dir, record, Arc::clone(&self.shared.metrics.conflicts)))
+        Ok(Roster::new(own, state_dir, record, Some(Arc::clone(&self.shared))))
     }
 
     /// Starts the tasks that propose without a client: compactions, and this member's name and URLs.

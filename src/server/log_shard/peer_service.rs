@@ -8,7 +8,6 @@ use bytes::Bytes;
 use prost::Message as _;
 use raft::eraftpb::Message;
 use tokio::sync::oneshot;
-use urd_base::identity::Identity;
 use urd_base::ids::MemberId;
 use urd_member::PeerEvent;
 use urd_member::admission::{Response, Running};
@@ -109,12 +108,9 @@ impl PeerService {
     /// Tells a newcomer what this member knows of its cluster.
     fn describe(&self) -> ResponseFuture {
         let published = self.shared.published.load();
-        let Identity { cluster, member } = self.shared.identity;
-        let running = Running {
-            has_leader: published.leader.is_some(),
-            applied: published.view.applied().0,
-            ..Running::new(cluster, member, &self.roster.record(), published.view.members())
-        };
+        let has_leader = published.leader.is_some();
+        let running =
+            Running::new(self.shared.identity, &self.roster.record(), &published.view, has_leader);
         let response = wire::encode_response(&Response::Running(running));
         Box::pin(async move { Ok(response) })
     }

@@ -23,6 +23,7 @@ use urd_runtime as runtime;
 use urd_store::View;
 use urd_store::auth::Change;
 use urd_store::command::Batch;
+use urd_store::history::Mark;
 use urd_store::members::Members;
 use urd_store::tree::Format;
 use urd_wal::Waiting;
@@ -67,8 +68,8 @@ pub struct Last {
     auth: (bool, u64),
     /// Whether clients without credentials may use the v2 API although v3's authentication is enabled.
     is_v2_open: bool,
-    /// Whether the store has the id of its log, and how many disks it records. Neither is ever taken back.
-    recorded: (bool, usize),
+    /// Whether the store has the id of its log, how many disks it records, and its newest mark. None is ever taken back.
+    recorded: (bool, usize, Option<Mark>),
 }
 
 impl World for ServerWorld {
@@ -155,7 +156,11 @@ impl World for ServerWorld {
         let view = &published.view;
         let recorded = view.members().recorded();
         let now = Last {
-            recorded: (recorded.log.is_some(), recorded.disks.len()),
+            recorded: (
+                recorded.log.is_some(),
+                recorded.disks.len(),
+                recorded.marks.last().copied(),
+            ),
             leader: published.leader,
             revision: view.revision(),
             v2_index: view.v2_index(),
@@ -169,7 +174,7 @@ impl World for ServerWorld {
         }
         if now.recorded != last.recorded {
             self.roster.learn(recorded);
-            self.transport.require_disks(&recorded.disks);
+            self.transport.show_card();
         }
         if now.is_v2_open && !last.is_v2_open {
             tracing::warn!(

@@ -5,7 +5,6 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -213,7 +212,7 @@ impl Session {
     fn records(&self) -> Result<Rc<dyn Records>, RunError> {
         let state_dir = self.config.state_dir();
         Ok(match disk_file::read(&state_dir)? {
-            Some(record) => Roster::new(self.options.member, state_dir, record, Arc::default()),
+            Some(record) => Roster::new(self.options.member, state_dir, record, None),
             None => Rc::new(Anonymous),
         })
     }

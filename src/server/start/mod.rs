@@ -14,6 +14,7 @@ pub(super) mod resolver;
 pub(super) mod restoring;
 pub(super) mod supervisor;
 
+use std::cell::OnceCell;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Instant;
@@ -113,7 +114,9 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
         _ => STARTING,
     };
     let early_probes = EarlyProbes::start(&metrics, reason, &cpus, stop);
-    let start = Start { certificates: &certificates, cpus: &cpus, stop, manager };
+    let opened = OnceCell::new();
+    let start =
+        Start { certificates: &certificates, listeners: &opened, cpus: &cpus, stop, manager };
     if of_etcd.is_some() || restores {
         // Try the ports first, so that a start that cannot listen leaves the data directory unchanged.
         drop(Listeners::open(config, Vec::new(), &certificates, stop)?);
@@ -130,7 +133,9 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     }
 
     // Step 4: read the member's identity, or derive it at a first start.
-    if let (true, Some(Discovery::Registry(_))) = (is_first_start, &config.discovery) {
+    if let (true, Some(Discovery::Registry(_))) =
+        (is_first_start && opened.get().is_none(), &config.discovery)
+    {
         // A member that cannot listen must not register at the discovery cluster, where it would take another one's place.
         drop(listen::open(Scope::Peers, config, &certificates, stop)?);
     }
@@ -143,7 +148,10 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     let config = &Config { force_new_cluster, ..config.clone() };
 
     // Step 5: open the listeners for clients and peers, and create the member's directories.
-    let listeners = Listeners::open(config, metrics, &certificates, stop)?;
+    let listeners = match opened.into_inner() {
+        Some(listeners) => Listeners { metrics, ..listeners },
+        None => Listeners::open(config, metrics, &certificates, stop)?,
+    };
     // The record comes before `identity.json`, with which the directory becomes a member.
     claim.record.iter().try_for_each(|record| disk_file::write(&config.state_dir(), record))?;
     contents::create(config, &mut data_dir, claim.is_first.then_some(&claim.identity))?;

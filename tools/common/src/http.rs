@@ -126,6 +126,15 @@ mod tests {
     }
 
     #[test]
+    fn a_task_of_tokio_can_send_more_requests_than_its_budget_has() {
+        let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let tls = ClientTls::none(HTTP_1);
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let fails = |_| send(&closed, &tls, HttpRequest::new("GET", "/"), DEFAULT).is_err();
+        assert!(runtime.block_on(async { (0..200).all(fails) }));
+    }
+
+    #[test]
     fn paths_and_forms_are_escaped() {
         assert_eq!(escape_path("/v2/keys/a b%/\u{e9}"), "/v2/keys/a%20b%25/%C3%A9");
         assert_eq!(

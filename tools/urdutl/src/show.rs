@@ -67,7 +67,8 @@ pub(crate) fn command(request: &Command) -> String {
         Command::Identify(request) => {
             let history = request.next_history().map(|history| format!(" {history}"));
             let disks = request.disks().map(|(member, disk)| format!(" disk {member}={disk}"));
-            format!("identify{}", history.into_iter().chain(disks).collect::<String>())
+            let mark = request.mark.map(|mark| format!(" mark {:016x}", mark.number));
+            format!("identify{}", history.into_iter().chain(mark).chain(disks).collect::<String>())
         }
         Command::Downgrade(request) if request.target.is_empty() => "downgrade cancel".to_owned(),
         Command::Downgrade(request) => format!("downgrade to={:?}", request.target),

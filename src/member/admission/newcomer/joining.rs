@@ -8,7 +8,7 @@ use urd_store::members::{Member, has_run};
 
 use super::wait::{self, Wait};
 use super::{Admitted, Newcomer, Role, Step};
-use crate::admission::card::{Card, describe, may_share};
+use crate::admission::card::{describe, may_share};
 use crate::admission::messages::Running;
 use crate::admission::rejoin::{RejoinRequest, with_urls};
 
@@ -44,7 +44,7 @@ impl Newcomer {
     ) -> Step {
         let Some(members) = of_one_log(running) else { return Step::Wait(Wait::Histories) };
         let listing = members.iter().filter(|member| !member.members.is_empty());
-        let Some(newest) = listing.max_by_key(|member| member.applied) else {
+        let Some(newest) = listing.max_by_key(|member| member.card.marks.applied) else {
             return Step::Wait(Wait::Snapshot);
         };
         let Some(own) = self.own_record(newest, find_own) else {
@@ -125,7 +125,7 @@ impl Newcomer {
         };
         let is_founder = self.plan.role != Role::Joiner && identity == self.plan.identity;
         let running = if is_founder && began_alike { None } else { Some(newest.members.clone()) };
-        self.record.admit(Card { log, disks: newest.card.disks.clone() }, founding);
+        self.record.admit(log, newest.card.disks.clone(), founding);
         Step::Admitted(Admitted { identity, running })
     }
 }
@@ -133,7 +133,9 @@ impl Newcomer {
 /// The members whose log a newcomer joins: all if they have one log, or else those whose log alone has a leader.
 fn of_one_log(mut running: Vec<Running>) -> Option<Vec<Running>> {
     let share = |one: &Running, other: &Running| {
-        one.cluster == other.cluster && may_share(one.card.log, other.card.log)
+        one.cluster == other.cluster
+            && may_share(one.card.log, other.card.log)
+            && one.card.marks.fork(&other.card.marks).is_none()
     };
     if let Some(led) = running.iter().find(|member| member.has_leader).cloned() {
         running.retain(|member| member.has_leader || share(member, &led));

@@ -7,6 +7,7 @@ use urd_proto::etcdserverpb::{PutRequest, RangeRequest};
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::{Store, View};
 
+use super::Bug;
 use super::directory::{Directory, Membership};
 use super::site::{Site, TICK};
 
@@ -22,7 +23,7 @@ pub(super) fn inject(site: &mut Site) {
     let some: Vec<usize> = (0..count).filter(|_| site.rng.bool()).collect();
     // Most seeds have no disaster beyond single lost disks, so that their recovery without an operator is checked.
     let is_mild = site.bug.is_none() && !site.manifest.settings.seed.is_multiple_of(2);
-    match site.rng.u32(..if is_mild { 12 } else { 20 }) {
+    match site.rng.u32(..if is_mild { 12 } else { 23 }) {
         0..=2 => kill(site, machine),
         3 => (0..count).for_each(|machine| kill(site, machine)),
         4 | 5 => {
@@ -43,7 +44,10 @@ pub(super) fn inject(site: &mut Site) {
             some.into_iter().for_each(|machine| lose_disk(site, machine));
         }
         14 | 15 => return_disk(site),
-        16 => site.copies.push((machine, site.machines[machine].directory.copy())),
+        16 | 20 => {
+            site.copies = site.machines.iter().map(|it| it.directory.copy()).enumerate().collect()
+        }
+        21 | 22 if matches!(site.bug, None | Some(Bug::IgnoreMarks)) => roll_back(site, &some),
         17 if site.bug.is_none() => force_copy(site),
         18 if site.bug.is_none() => restore(site, machine, some),
         19 if site.bug.is_none() => restore(site, machine, (0..count).collect()),
@@ -97,6 +101,22 @@ fn return_disk(site: &mut Site) {
     let (machine, directory) = site.detached.swap_remove(site.rng.usize(..site.detached.len()));
     let other = exchange(site, machine, directory);
     site.detached.push((machine, other));
+}
+
+/// All machines go down, and `machines` come back with old copies of their directories.
+fn roll_back(site: &mut Site, machines: &[usize]) {
+    let copies: Vec<_> =
+        site.copies.extract_if(.., |(machine, _)| machines.contains(machine)).collect();
+    for (machine, copy) in copies {
+        site.count("old copies");
+        site.needs_operator = true;
+        site.checks.may_begin_anew = true;
+        let log = copy.record.as_ref().and_then(|record| record.log);
+        log.into_iter().for_each(|log| site.checks.excuse(log.timeline));
+        site.has_old_copies = true;
+        (0..site.machines.len()).for_each(|other| kill(site, other));
+        exchange(site, machine, copy);
+    }
 }
 
 /// An operator starts an old copy of a directory with `--force-new-cluster`. The other machines may go on running.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft::eraftpb::{Message, MessageType};
 use urd_base::ids::MemberId;
 use urd_member::PeerEvent;
-use urd_member::admission::{Card, Mismatch};
+use urd_member::admission::{Card, Marks, Mismatch};
 use urd_store::View;
 
 use super::Bug;
@@ -56,10 +56,12 @@ impl Links {
 
 /// The card of a machine's member, as the planted bug leaves it.
 pub(super) fn card(machine: &Machine, bug: Option<Bug>) -> Option<Card> {
-    let card = machine.directory.record.as_ref()?.card(machine.id()?);
+    let marks = machine.process().map(|process| Marks::of(&process.view));
+    let card = machine.directory.record.as_ref()?.card(machine.id()?, marks.unwrap_or_default());
     Some(match bug {
         Some(Bug::FollowAnyLeader | Bug::InstallAnySnapshot) => Card::default(),
         Some(Bug::ForgetDisks) => Card { log: card.log, ..Card::default() },
+        Some(Bug::IgnoreMarks) => Card { marks: Marks::default(), ..card },
         Some(Bug::TrustSilence) | None => card,
     })
 }
@@ -172,8 +174,12 @@ fn arrive(site: &mut Site, to: usize, transit: Transit) -> Result<(), Violation>
         site.checks.compare(&leader.view, &follower.view)?;
     }
     let receiver = &mut site.machines[to];
-    let disks =
-        receiver.directory.record.as_ref().zip(receiver.id()).map(|(it, own)| it.card(own).disks);
+    let disks = receiver
+        .directory
+        .record
+        .as_ref()
+        .zip(receiver.id())
+        .map(|(it, own)| it.card(own, Marks::default()).disks);
     let Some(process) = receiver.process_mut() else { return Ok(()) };
     process.set_disks(disks.unwrap_or_default());
     match transit.packet {

@@ -1,13 +1,13 @@
 //! Runs clusters through disasters, with the server's own decisions of a start and a rejoin ([`urd_member::admission`]).
 //!
-//! Each machine has the flags of one manifest. Disks are lost and come back, old copies are forced into a cluster, backups are
+//! Each machine has the flags of one manifest. Disks are lost and come back, old copies of directories are started, backups are
 //! restored on any set of machines, members start in any order, and a process may be killed between any two steps. An operator
 //! follows the manual. Half of the seeds have `--auto-rejoin`.
 //!
 //! [`checks`] has what must hold meanwhile. After the time with faults, all machines must be ready again. With `--auto-rejoin`
 //! that needs no operator, unless a majority of the disks was lost.
 //!
-//! An old copy of a directory is started only with `--force-new-cluster`. Without that flag it cannot be told from its original.
+//! An old copy of a directory cannot be told from its original. So its timeline may lose writes, and the other checks still hold.
 
 mod checks;
 mod directory;
@@ -29,6 +29,8 @@ pub enum Bug {
     FollowAnyLeader,
     /// Members compare no cards, and one installs a snapshot of another history.
     InstallAnySnapshot,
+    /// Members compare no marks, and one follows a leader that has forked from an old copy.
+    IgnoreMarks,
     /// Members record no disks, so an empty disk votes under a former id.
     ForgetDisks,
     /// With `--auto-rejoin`, a majority of empty founders does not wait for the others.
@@ -36,13 +38,18 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 4] =
-        [Self::FollowAnyLeader, Self::InstallAnySnapshot, Self::ForgetDisks, Self::TrustSilence];
+    pub const ALL: [Self; 5] = [
+        Self::FollowAnyLeader,
+        Self::InstallAnySnapshot,
+        Self::IgnoreMarks,
+        Self::ForgetDisks,
+        Self::TrustSilence,
+    ];
 
     #[must_use]
     pub fn check(self) -> Check {
         match self {
-            Self::FollowAnyLeader => Check::Agreement,
+            Self::FollowAnyLeader | Self::IgnoreMarks => Check::Agreement,
             Self::InstallAnySnapshot => Check::LastCopy,
             Self::ForgetDisks | Self::TrustSilence => Check::Durability,
         }

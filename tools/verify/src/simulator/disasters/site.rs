@@ -115,6 +115,8 @@ pub(super) struct Site {
     pub(super) is_calm: bool,
     /// A disaster has happened after which the manual asks for an operator.
     pub(super) needs_operator: bool,
+    /// A member has started on an old copy, so a leader may find that it lacks entries.
+    pub(super) has_old_copies: bool,
     /// Directories that are not on their machines, each with its machine: lost disks as they were, and older copies.
     pub(super) detached: Vec<(usize, Directory)>,
     pub(super) copies: Vec<(usize, Directory)>,
@@ -169,6 +171,7 @@ impl Site {
             begun: Instant::now(),
             is_calm: false,
             needs_operator: false,
+            has_old_copies: false,
             detached: Vec::new(),
             copies: Vec::new(),
             counts: Counts::new(),
@@ -264,6 +267,11 @@ impl Site {
                 self.kill(machine, TICK);
                 self.machines[machine].directory = Directory::empty();
                 self.needs_operator = true;
+                Ok(())
+            }
+            // The server repairs itself, or ends with its data.
+            Err(End::Fatal(reason)) if self.has_old_copies && reason.contains("older copy") => {
+                self.kill(machine, 20 * TICK);
                 Ok(())
             }
             Err(end) => {

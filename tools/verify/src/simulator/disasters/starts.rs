@@ -10,7 +10,7 @@ use urd_base::ids::MemberId;
 use urd_base::version::UNDERSTOOD;
 use urd_member::admission::rejoin::{Change, Leader, RejoinRequest};
 use urd_member::admission::{
-    Admitted, DiskRecord, Newcomer, Plan, Reply, Request, Response, Role, Running, Step,
+    Admitted, DiskRecord, Marks, Newcomer, Plan, Reply, Request, Response, Role, Running, Step,
 };
 use urd_store::command::Command;
 
@@ -163,11 +163,7 @@ fn respond(site: &mut Site, peer: usize, request: &Request) -> Option<Response> 
     let process = machine.process()?;
     let identity = machine.directory.membership.as_ref()?.identity;
     let record = machine.directory.record.as_ref()?;
-    let mut running = Running {
-        has_leader: process.leader().is_some(),
-        applied: process.view.applied().0,
-        ..Running::new(identity.cluster, identity.member, record, process.view.members())
-    };
+    let mut running = Running::new(identity, record, &process.view, process.leader().is_some());
     if site.bug == Some(Bug::ForgetDisks) {
         running.card.disks.clear();
         running.members.iter_mut().for_each(|member| member.client_ur_ls.clear());
@@ -270,7 +266,7 @@ fn open(site: &mut Site, machine: usize) -> Result<(), Violation> {
         DiskRecord::of_running(directory.record.take(), own, recorded, DiskId::from_random(random));
     site.links.machines.insert(own, machine);
     site.links.used.extend(record.log.map(|log| (log.timeline, own)));
-    let disks = record.card(own).disks;
+    let disks = record.card(own, Marks::default()).disks;
     directory.record = Some(record);
     let shared = (&site.manifest.settings, &site.manifest.sites);
     let files = directory.disk.clone();

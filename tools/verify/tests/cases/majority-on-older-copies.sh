@@ -1,0 +1,37 @@
+#!/usr/bin/env bash
+# Two of three members are rolled back to older copies of their directories, and take other writes with the same indexes. The
+# third one must stay apart with its data. A single member on an older copy must catch up, as after kubeadm's rollback.
+. "$(dirname "$0")/preamble.sh"
+reads() { [ "$(at "$1" get owner --print-value-only 2>/dev/null)" = "$2" ]; }
+put() { eventually at "$1" put owner "$2" >/dev/null 2>&1 || wrong "a put fails: $(last_words "$T/m$1.log")"; }
+roll_back() { rm -r "$T/m$1" && cp -a "$T/copy$1" "$T/m$1"; }
+
+start_members 012
+put 0 first
+end_members TERM 0 1 2
+cp -a "$T/m1" "$T/copy1"
+cp -a "$T/m2" "$T/copy2"
+start_members 012
+put 0 second
+eventually reads 2 second || wrong "a member lags"
+
+end_members TERM 2
+roll_back 2
+start_members 2
+eventually reads 2 second || wrong "one older copy does not catch up: $(last_words "$T/m2.log")"
+
+end_members KILL 1 2
+end_members TERM 0
+roll_back 1
+roll_back 2
+start_members 12
+put 1 other
+start_members 0
+eventually logs 0 'have applied different entries' && eventually logs 1 'have applied different entries' ||
+    wrong "the fork is not noticed: $(last_words "$T/m0.log")"
+are_ready 0 && wrong "the member with the other entries is ready"
+reads 1 other || wrong "the majority is disturbed"
+end_members TERM 0
+start_members 0 --force-new-cluster
+eventually reads 0 second || wrong "the member has lost its data: $(last_words "$T/m0.log")"
+right
