@@ -1,12 +1,8 @@
-//! A certificate, read by the rules of Go's `x509.ParseCertificate`. `x509-parser` reads its parts.
+//! A certificate, read by the rules of Go's `x509.ParseCertificate`.
 
 use rustls::{CertificateError, OtherError};
-use x509_parser::asn1_rs::{Any, Class, Tag};
-use x509_parser::prelude::{
-    AlgorithmIdentifier, FromDer, SubjectPublicKeyInfo, X509Extension, X509Name,
-};
 
-use super::der;
+use super::der::{self, INTEGER, Reader, SEQUENCE, SET, Value};
 use super::extensions::Extensions;
 use super::period::Period;
 use super::signature::{PublicKey, SUPPORTED_KEYS, Scheme};
@@ -20,6 +16,7 @@ pub(super) struct Certificate {
     pub(super) der: Vec<u8>,
     /// The serial number, without leading zeros.
     pub(super) serial: Vec<u8>,
+    has_negative_serial: bool,
     /// Issuer and subject are DER. As in Go, they are compared byte by byte.
     pub(super) issuer: Vec<u8>,
     pub(super) subject: Vec<u8>,
@@ -62,75 +59,95 @@ impl From<Violation> for rustls::Error {
     }
 }
 
-/// The fields of a certificate. The byte slices are DER, but `serial` and `signature` lack their tag and length.
+/// The fields of a certificate, with valid tags and lengths.
 struct Fields<'a> {
     signed: &'a [u8],
     /// The X.509 version as it is encoded: 0 means version 1.
-    version: u8,
-    serial: &'a [u8],
-    /// The signature algorithm, which X.509 states twice: within the signed part, and after it.
-    algorithms: [&'a [u8]; 2],
-    issuer: &'a [u8],
-    validity: &'a [u8],
-    subject: &'a [u8],
-    key: &'a [u8],
-    extensions: Vec<X509Extension<'a>>,
-    signature: &'a [u8],
+    version: i64,
+    serial: Value<'a>,
+    /// The signature algorithm within the signed part. X.509 states it again after that part, as `outer_algorithm`.
+    algorithm: Value<'a>,
+    outer_algorithm: Value<'a>,
+    issuer: Value<'a>,
+    validity: Value<'a>,
+    subject: Value<'a>,
+    key: Value<'a>,
+    /// The content of the list of extensions.
+    extensions: &'a [u8],
+    signature: Vec<u8>,
 }
 
 impl<'a> Fields<'a> {
     fn split(bytes: &'a [u8]) -> Option<Self> {
-        let is_field = |value: &Any<'_>, number: u32| {
-            (value.class(), value.tag().0) == (Class::ContextSpecific, number)
-        };
-        let [whole] = <[_; 1]>::try_from(der::values(bytes)?).ok()?;
-        let parts = <[_; 3]>::try_from(der::encoded_values(whole.data)?).ok()?;
-        let [(body, signed), (_, outer), (signature, _)] = parts;
-        let mut fields = der::encoded_values(body.data)?.into_iter().peekable();
-        let version = match fields.next_if(|(value, _)| is_field(value, 0)) {
-            Some((value, _)) => u8::from_der(value.data).ok()?.1,
-            None => 0,
-        };
-        let (serial, _) = fields.next()?;
-        let tags = [&whole, &body, &serial, &signature].map(der::kind);
-        if tags != [Tag::Sequence, Tag::Sequence, Tag::Integer, Tag::BitString].map(Some) {
+        let mut whole = Reader::new(bytes);
+        let mut parts = whole.enter(SEQUENCE)?;
+        if !whole.is_empty() {
             return None;
         }
-        let mut next = || fields.next().map(|(_, encoded)| encoded);
-        let (inner, issuer, validity, subject, key) = (next()?, next()?, next()?, next()?, next()?);
-        let mut extensions = Vec::new();
-        if let Some((list, _)) = fields.find(|(value, _)| version == 2 && is_field(value, 3)) {
-            for (_, encoded) in der::encoded_values(der::values(list.data)?.first()?.data)? {
-                extensions.push(X509Extension::from_der(encoded).ok()?.1);
-            }
-        }
-        // A BIT STRING begins with its number of unused bits, which must be 0 in a signature.
-        let signature = signature.data.strip_prefix(&[0])?;
-        let (serial, algorithms) = (serial.data, [inner, outer]);
+        let signed = parts.value(SEQUENCE)?;
+        let mut body = Reader::new(signed.content);
+        let version = Self::version(&mut body)?;
         Some(Self {
-            signed,
+            signed: signed.encoded,
             version,
-            serial,
-            algorithms,
-            issuer,
-            validity,
-            subject,
-            key,
-            extensions,
-            signature,
+            serial: body.value(INTEGER)?,
+            algorithm: body.value(SEQUENCE)?,
+            outer_algorithm: parts.value(SEQUENCE)?,
+            issuer: body.value(SEQUENCE)?,
+            validity: body.value(SEQUENCE)?,
+            subject: body.value(SEQUENCE)?,
+            key: body.value(SEQUENCE)?,
+            extensions: Self::extensions(&mut body, version)?,
+            signature: parts.bits()?.right_aligned(),
         })
     }
+
+    fn version(body: &mut Reader<'a>) -> Option<i64> {
+        if !body.next_is(der::constructed(0)) {
+            return Some(0);
+        }
+        body.explicit(0)?.number(INTEGER)
+    }
+
+    /// Reads the fields after the key, as far as `version` has them.
+    fn extensions(body: &mut Reader<'a>, version: i64) -> Option<&'a [u8]> {
+        if version > 0 {
+            // The unique identifiers of the issuer and the subject.
+            body.content_or_empty(der::primitive(1))?;
+            body.content_or_empty(der::primitive(2))?;
+        }
+        if version < 2 || !body.next_is(der::constructed(3)) {
+            return Some(&[]);
+        }
+        body.enter(der::constructed(3))?.content(SEQUENCE)
+    }
+}
+
+/// One attribute of a subject or issuer.
+struct Attribute {
+    id: String,
+    text: String,
 }
 
 impl Certificate {
     pub(super) fn parse(der: &[u8]) -> Result<Self, Violation> {
+        let certificate = Self::parse_with_any_serial(der)?;
+        if certificate.has_negative_serial {
+            return Err(certificate.violation("has a negative serial number"));
+        }
+        Ok(certificate)
+    }
+
+    /// Like [`Self::parse`], but accepts a negative serial number, as OpenSSL does.
+    pub(super) fn parse_with_any_serial(der: &[u8]) -> Result<Self, Violation> {
         let unreadable = || Violation("a certificate cannot be read: it is not X.509".to_owned());
         let fields = Fields::split(der).ok_or_else(unreadable)?;
-        let subject = attributes(fields.subject).map_err(|reason| Violation::new("", &reason))?;
+        let subject = attributes(fields.subject);
+        let subject = subject.ok_or_else(|| Violation::new("", "has an invalid subject"))?;
         // Of several common names, the last one counts, as in Go.
-        let common_name = subject.iter().rfind(|(id, _)| id == "2.5.4.3").map(|(_, text)| text);
+        let common_name = subject.iter().rfind(|it| it.id == "2.5.4.3").map(|it| &it.text);
         let title = common_name.cloned().unwrap_or_else(|| {
-            subject.iter().map(|(_, text)| text.as_str()).collect::<Vec<_>>().join(", ")
+            subject.iter().map(|it| it.text.as_str()).collect::<Vec<_>>().join(", ")
         });
         Self::of(&fields, der, common_name.cloned().unwrap_or_default(), &title)
             .map_err(|reason| Violation::new(&title, &reason))
@@ -142,33 +159,32 @@ impl Certificate {
         common_name: String,
         title: &str,
     ) -> Result<Self, String> {
-        if fields.version > 2 {
+        if !(0..=2).contains(&fields.version) {
             return Err("has an unknown version of X.509".to_owned());
         }
-        match fields.serial {
-            [0x80..=0xff, ..] => return Err("has a negative serial number".to_owned()),
-            [] | [0, 0..=0x7f, ..] => return Err("has an invalid serial number".to_owned()),
-            _ => {}
+        let number = Reader::new(fields.serial.encoded).integer(INTEGER);
+        let number = number.ok_or("has an invalid serial number")?;
+        if fields.algorithm.encoded != fields.outer_algorithm.encoded {
+            return Err("does not name one algorithm for its signature".to_owned());
         }
-        let [inner, outer] = fields.algorithms;
-        let algorithm = AlgorithmIdentifier::from_der(inner).ok().filter(|_| inner == outer);
-        let (_, algorithm) = algorithm.ok_or("does not name one algorithm for its signature")?;
-        let (_, key) = SubjectPublicKeyInfo::from_der(fields.key).or(Err("has an invalid key"))?;
-        attributes(fields.issuer)?;
+        let algorithm = Reader::new(fields.algorithm.encoded).algorithm();
+        let algorithm = algorithm.ok_or("has an invalid algorithm for its signature")?;
+        attributes(fields.issuer).ok_or("has an invalid issuer")?;
         Ok(Self {
             der: der.to_vec(),
-            serial: serial(fields.serial),
-            issuer: fields.issuer.to_vec(),
-            subject: fields.subject.to_vec(),
+            serial: serial(number),
+            has_negative_serial: matches!(number, [0x80..=0xff, ..]),
+            issuer: fields.issuer.encoded.to_vec(),
+            subject: fields.subject.encoded.to_vec(),
             common_name,
-            period: Period::parse(fields.validity).ok_or("has an invalid date")?,
-            key: PublicKey::parse(&key)?,
+            period: Period::parse(fields.validity.content).ok_or("has an invalid date")?,
+            key: PublicKey::parse(fields.key)?,
             is_version_3: fields.version == 2,
-            extensions: Extensions::parse(&fields.extensions)?,
+            extensions: Extensions::parse(fields.extensions)?,
             title: title.to_owned(),
             signed: fields.signed.to_vec(),
             scheme: Scheme::of(&algorithm),
-            signature: fields.signature.to_vec(),
+            signature: fields.signature.clone(),
         })
     }
 
@@ -199,13 +215,12 @@ pub(super) fn serial(bytes: &[u8]) -> Vec<u8> {
     bytes.iter().copied().skip_while(|byte| *byte == 0).collect()
 }
 
-/// Parses a subject or issuer into its attributes: the dotted OID and the text of each.
-fn attributes(name: &[u8]) -> Result<Vec<(String, String)>, String> {
-    let (_, name) = X509Name::from_der(name).or(Err("has an invalid subject or issuer"))?;
-    let attributes = name.iter_attributes().map(|attribute| {
-        let text = der::text(attribute.attr_value());
-        let text = text.ok_or("has an invalid string in its subject or issuer")?;
-        Ok((der::dotted(attribute.attr_type())?, text))
-    });
-    attributes.collect()
+/// The attributes of a subject or issuer. `None` if one is invalid.
+fn attributes(name: Value<'_>) -> Option<Vec<Attribute>> {
+    let attribute = |set: &mut Reader<'_>| {
+        let mut fields = set.enter(SEQUENCE)?;
+        Some(Attribute { id: fields.identifier()?, text: der::text(fields.any()?)? })
+    };
+    let sets = Reader::new(name.content).each(|sets| sets.enter(SET)?.each(attribute))?;
+    Some(sets.into_iter().flatten().collect())
 }

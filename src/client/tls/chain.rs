@@ -162,7 +162,7 @@ fn check_issuer(
         return Err("may not issue certificates: its key usage lacks keyCertSign".to_owned());
     }
     match extensions.path_length {
-        Some(length) if intermediates > length as usize => {
+        Some(length) if intermediates as u64 > length => {
             Err(format!("allows {length} intermediate CAs, and the chain has {intermediates}"))
         }
         _ => Ok(()),

@@ -6,10 +6,8 @@ use std::fmt;
 use std::mem::discriminant;
 use std::net::IpAddr;
 
-use x509_parser::asn1_rs::{Any, Class, Tag};
-use x509_parser::prelude::GeneralName;
-
-use super::der;
+use super::der::{self, Reader, SEQUENCE, Value};
+use super::uri;
 
 /// A certificate's subject alternative name, or a name that a CA's name constraint permits or excludes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,29 +21,25 @@ pub(super) enum Name {
 
 impl Name {
     /// Converts the DNS, e-mail, URI and IP names in `all`, and skips other kinds as Go does. `None` if a name is invalid.
-    pub(super) fn alternatives(all: &[GeneralName<'_>]) -> Option<Vec<Self>> {
+    pub(super) fn alternatives(all: Reader<'_>) -> Option<Vec<Self>> {
         let is_valid = |name: &Self| match name {
             Self::Dns(text) | Self::Email(text) => text.is_ascii(),
-            Self::Uri(uri) => {
-                uri.bytes().all(|byte| matches!(byte, b' '..=b'~')) && is_domain(authority(uri))
-            }
+            Self::Uri(text) => text.is_ascii() && uri::host(text).is_some_and(is_domain),
             Self::Address(bytes) => address(bytes).is_some(),
         };
-        let names = all.iter().filter_map(Self::of);
+        let names = all.each(Reader::any)?.into_iter().filter_map(Self::of);
         names.map(|name| is_valid(&name).then_some(name)).collect()
     }
 
-    fn of(name: &GeneralName<'_>) -> Option<Self> {
-        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        Some(match *name {
-            GeneralName::DNSName(name) => Self::Dns(name.to_owned()),
-            GeneralName::RFC822Name(name) => Self::Email(name.to_owned()),
-            GeneralName::URI(name) => Self::Uri(name.to_owned()),
-            GeneralName::IPAddress(bytes) => Self::Address(bytes.to_vec()),
-            // A name that is not UTF-8 gets replacement characters, so that the later checks for ASCII refuse it.
-            GeneralName::Invalid(Tag(1), bytes) => Self::Email(text(bytes)),
-            GeneralName::Invalid(Tag(2), bytes) => Self::Dns(text(bytes)),
-            GeneralName::Invalid(Tag(6), bytes) => Self::Uri(text(bytes)),
+    /// Converts a `GeneralName`. `None` for the kinds that Go does not know.
+    fn of(name: Value<'_>) -> Option<Self> {
+        // A name that is not UTF-8 gets replacement characters, so that the later checks for ASCII refuse it.
+        let text = || String::from_utf8_lossy(name.content).into_owned();
+        Some(match name.tag ^ der::primitive(0) {
+            1 => Self::Email(text()),
+            2 => Self::Dns(text()),
+            6 => Self::Uri(text()),
+            7 => Self::Address(name.content.to_vec()),
             _ => return None,
         })
     }
@@ -71,14 +65,24 @@ impl Name {
         let domain = match self {
             Self::Dns(name) => name.as_str(),
             Self::Email(text) => mailbox(text)?.1,
-            Self::Uri(uri) => {
-                let host = authority(uri).split(':').next().unwrap_or_default();
-                let is_address = host.starts_with('[') || host.parse::<IpAddr>().is_ok();
+            Self::Uri(text) => {
+                let host = uri::host(text)?;
+                let host = host.rsplit_once(':').map_or(host, |(host, _port)| host);
+                let is_address = host.contains(['[', ']', ':']) || host.parse::<IpAddr>().is_ok();
                 (!host.is_empty() && !is_address).then_some(host)?
             }
             Self::Address(_) => "",
         };
         is_domain(domain).then_some(domain)
+    }
+}
+
+impl From<IpAddr> for Name {
+    fn from(address: IpAddr) -> Self {
+        Self::Address(match address {
+            IpAddr::V4(address) => address.octets().to_vec(),
+            IpAddr::V6(address) => address.octets().to_vec(),
+        })
     }
 }
 
@@ -101,18 +105,14 @@ pub(super) struct NameConstraints {
 
 impl NameConstraints {
     /// Parses the value of the extension `nameConstraints`. `None` if it is invalid.
-    pub(super) fn parse(value: &[u8]) -> Option<Self> {
-        let mut constraints = Self::default();
-        let mut lists = der::sequence(value)?.into_iter().peekable();
-        let mut list = |number: u32| {
-            let is_it =
-                |list: &Any<'_>| (list.class(), list.tag().0) == (Class::ContextSpecific, number);
-            lists.next_if(is_it).map_or(&[][..], |list| list.data)
-        };
-        let (permitted, excluded) = (list(0), list(1));
-        if lists.next().is_some() || (permitted.is_empty() && excluded.is_empty()) {
+    pub(super) fn parse(mut value: Reader<'_>) -> Option<Self> {
+        let mut lists = value.enter(SEQUENCE)?;
+        let permitted = lists.content_or_empty(der::constructed(0))?;
+        let excluded = lists.content_or_empty(der::constructed(1))?;
+        if !value.is_empty() || !lists.is_empty() || (permitted.is_empty() && excluded.is_empty()) {
             return None;
         }
+        let mut constraints = Self::default();
         constraints.permitted = constraints.bases(permitted)?;
         constraints.excluded = constraints.bases(excluded)?;
         Some(constraints)
@@ -120,9 +120,8 @@ impl NameConstraints {
 
     fn bases(&mut self, subtrees: &[u8]) -> Option<Vec<Name>> {
         let mut bases = Vec::new();
-        for subtree in der::values(subtrees)? {
-            let base = der::elements(&subtree)?.into_iter().next()?;
-            match Name::of(&GeneralName::try_from(base).ok()?) {
+        for base in Reader::new(subtrees).each(|list| list.enter(SEQUENCE)?.any())? {
+            match Name::of(base) {
                 Some(name) if name.is_valid_constraint() => bases.push(name),
                 Some(_) => return None,
                 None => self.has_unknown_kinds = true,
@@ -202,22 +201,23 @@ fn is_domain(text: &str) -> bool {
     text.is_empty() || text.split('.').all(is_label)
 }
 
-/// The host of a URI with its port. Empty if it has none.
-fn authority(uri: &str) -> &str {
-    let is_scheme = |text: &str| !text.contains(['/', '?', '#']);
-    let rest = uri.split_once(':').filter(|(scheme, _)| is_scheme(scheme)).map_or(uri, |it| it.1);
-    let authority = rest.strip_prefix("//").and_then(|rest| rest.split(['/', '?', '#']).next());
-    authority.and_then(|authority| authority.rsplit('@').next()).unwrap_or_default()
-}
-
 /// Splits an e-mail address into its local part, without quoting, and its domain. `None` if the address is invalid.
 fn mailbox(text: &str) -> Option<(String, &str)> {
-    let (local, domain) = text.rsplit_once('@')?;
-    let is_atom = |atom: &str| {
-        let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"\"(),:;<>@[]".contains(&byte);
-        !atom.is_empty() && atom.bytes().all(is_allowed)
+    let is_quoted = text.starts_with('"');
+    let is_quotable = |it: char| it.is_ascii() && !"\0\n\r".contains(it);
+    let mut rest = text.get(usize::from(is_quoted)..)?.chars();
+    let mut local = String::new();
+    let domain = loop {
+        match rest.next()? {
+            '"' if is_quoted => break rest.as_str().strip_prefix('@')?,
+            '@' if !is_quoted => break rest.as_str(),
+            '\\' if is_quoted => local.push(rest.next().filter(|it| is_quotable(*it))?),
+            '\\' => local.push(rest.next().filter(char::is_ascii)?),
+            it if is_quoted && is_quotable(it) && it != '\t' => local.push(it),
+            it if it.is_ascii_graphic() && !"\"(),:;<>[]".contains(it) => local.push(it),
+            _ => return None,
+        }
     };
-    let quoted = local.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-    let local = quoted.or_else(|| local.split('.').all(is_atom).then_some(local))?;
-    is_domain(domain).then(|| (local.replace('\\', ""), domain))
+    let has_empty_atom = !is_quoted && local.split('.').any(str::is_empty);
+    (!has_empty_atom && is_domain(domain)).then_some((local, domain))
 }

@@ -2,18 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use x509_parser::prelude::{ParsedExtension, X509Extension};
-
 use super::constraints::{Name, NameConstraints};
-use super::der;
+use super::der::{self, INTEGER, OCTET_STRING, Reader, SEQUENCE};
 use super::policies::Policies;
 
-/// Encoded identifiers of extended key usages.
-const ANY_USAGE: &[u8] = &[0x55, 0x1d, 0x25, 0];
-const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
-const CLIENT_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
-/// The nine bits of a key usage that X.509 defines.
-const KEY_USAGE_BITS: u16 = 0x1ff;
+/// Identifiers of extended key usages.
+const ANY_USAGE: &str = "2.5.29.37.0";
+const SERVER_AUTH: &str = "1.3.6.1.5.5.7.3.1";
+const CLIENT_AUTH: &str = "1.3.6.1.5.5.7.3.2";
+/// The nine bits of a key usage that X.509 defines, in its first two bytes.
+const KEY_USAGE_BITS: u16 = 0xff80;
+const KEY_CERT_SIGN: u16 = 0x0400;
+/// The tag of a URI among general names.
+const URI: u8 = der::primitive(6);
 
 /// Whether a certificate is used to authenticate a client or a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,11 +28,11 @@ pub(super) struct Extensions {
     /// `CA` of the basic constraints. `None` without that extension.
     pub(super) is_ca: Option<bool>,
     /// Most intermediate CAs that a chain may have below this certificate. `None`: no limit.
-    pub(super) path_length: Option<u32>,
+    pub(super) path_length: Option<u64>,
     /// Whether there is a key usage that lacks `keyCertSign`.
     pub(super) forbids_issuing: bool,
-    /// The encoded OIDs of the extended key usage. An empty list allows any usage.
-    usages: Vec<Vec<u8>>,
+    /// The identifiers in the extended key usage. An empty list allows any usage.
+    usages: Vec<String>,
     /// The subject alternative names: DNS names, e-mail addresses, URIs and IP addresses.
     pub(super) names: Vec<Name>,
     pub(super) constraints: Option<NameConstraints>,
@@ -43,25 +44,43 @@ pub(super) struct Extensions {
     pub(super) unknown_critical: Option<String>,
 }
 
+/// One extension, with its value still encoded.
+struct Extension<'a> {
+    id: String,
+    is_critical: bool,
+    value: &'a [u8],
+}
+
+impl<'a> Extension<'a> {
+    fn read(list: &mut Reader<'a>) -> Option<Self> {
+        let mut fields = list.enter(SEQUENCE)?;
+        Some(Self {
+            id: fields.identifier()?,
+            is_critical: fields.flag()?,
+            value: fields.content(OCTET_STRING)?,
+        })
+    }
+}
+
 impl Extensions {
-    /// Parses a certificate's extensions. An error text, such as "has the extension X twice", follows the certificate's name.
-    pub(super) fn parse(all: &[X509Extension<'_>]) -> Result<Self, String> {
+    /// Parses the content of a certificate's list of extensions. An error text, such as "has the extension X twice", follows the
+    /// certificate's name.
+    pub(super) fn parse(list: &[u8]) -> Result<Self, String> {
+        let all = Reader::new(list).each(Extension::read).ok_or("has an invalid extension")?;
         let mut extensions = Self::default();
         let mut seen = BTreeSet::new();
-        for extension in all {
-            let id = der::dotted(&extension.oid)?;
-            if !seen.insert(extension.oid.as_bytes()) {
+        for Extension { id, is_critical, value } in all {
+            if !seen.insert(id.clone()) {
                 return Err(format!("has the extension {id} twice"));
             }
             // The key identifiers and the authority information access must not be critical (RFC 5280, 4.2).
-            if extension.critical && matches!(&*id, "2.5.29.14" | "2.5.29.35" | "1.3.6.1.5.5.7.1.1")
-            {
+            if is_critical && matches!(&*id, "2.5.29.14" | "2.5.29.35" | "1.3.6.1.5.5.7.1.1") {
                 return Err(format!(
                     "has the extension {id} as a critical one, which is forbidden"
                 ));
             }
-            let is_understood = extensions.add(&id, extension);
-            if !is_understood.ok_or_else(|| invalid(&id))? && extension.critical {
+            let is_understood = extensions.add(&id, Reader::new(value));
+            if !is_understood.ok_or_else(|| invalid(&id))? && is_critical {
                 extensions.unknown_critical = Some(id);
             }
         }
@@ -69,55 +88,41 @@ impl Extensions {
     }
 
     /// Stores one extension. Returns whether it is understood, or `None` if it is invalid.
-    fn add(&mut self, id: &str, extension: &X509Extension<'_>) -> Option<bool> {
-        match (id, extension.parsed_extension()) {
-            (_, ParsedExtension::BasicConstraints(basic)) => {
-                (self.is_ca, self.path_length) = (Some(basic.ca), basic.path_len_constraint);
+    fn add(&mut self, id: &str, mut value: Reader<'_>) -> Option<bool> {
+        match id {
+            "2.5.29.14" => self.key_id = value.content(OCTET_STRING)?.to_vec(),
+            "2.5.29.15" => {
+                let bytes = value.bits()?.bytes;
+                let first_two = [0, 1].map(|index| bytes.get(index).copied().unwrap_or(0));
+                let usage = u16::from_be_bytes(first_two) & KEY_USAGE_BITS;
+                self.forbids_issuing = usage != 0 && usage & KEY_CERT_SIGN == 0;
             }
-            (_, ParsedExtension::KeyUsage(usage)) => {
-                self.forbids_issuing = usage.flags & KEY_USAGE_BITS != 0 && !usage.key_cert_sign();
-            }
-            (_, ParsedExtension::SubjectAlternativeName(names)) => {
-                self.names = Name::alternatives(&names.general_names)?;
+            "2.5.29.17" => {
+                self.names = Name::alternatives(value.enter(SEQUENCE)?)?;
                 return Some(!self.names.is_empty());
             }
-            ("2.5.29.37", _) => {
-                let usages = der::sequence(extension.value)?;
-                let usages = usages.iter().map(|usage| der::identifier(usage).map(<[u8]>::to_vec));
-                self.usages = usages.collect::<Option<_>>()?;
+            "2.5.29.19" => {
+                let mut fields = value.enter(SEQUENCE)?;
+                self.is_ca = Some(fields.flag()?);
+                if fields.next_is(INTEGER) {
+                    self.path_length = Some(fields.number(INTEGER)?.try_into().ok()?);
+                }
             }
-            ("2.5.29.30", _) => {
-                let constraints = self.constraints.insert(NameConstraints::parse(extension.value)?);
+            "2.5.29.30" => {
+                let constraints = self.constraints.insert(NameConstraints::parse(value)?);
                 return Some(!constraints.has_unknown_kinds);
             }
-            ("2.5.29.32", _) => self.policies.set_asserted(extension.value)?,
-            (_, ParsedExtension::PolicyMappings(found)) => {
-                let pairs = found.mappings.iter().map(|pair| {
-                    let (from, to) = (&pair.issuer_domain_policy, &pair.subject_domain_policy);
-                    (from.as_bytes().to_vec(), to.as_bytes().to_vec())
-                });
-                self.policies.mappings = pairs.collect();
+            "2.5.29.31" => _ = value.enter(SEQUENCE)?.each(skip_distribution_point)?,
+            "2.5.29.32" => self.policies.read_asserted(value)?,
+            "2.5.29.33" => self.policies.read_mappings(value)?,
+            "2.5.29.35" => {
+                let key_id = value.enter(SEQUENCE)?.content_or_empty(der::primitive(0))?;
+                self.issuer_key_id = key_id.to_vec();
             }
-            (_, ParsedExtension::PolicyConstraints(found)) => {
-                self.policies.require_explicit = found.require_explicit_policy;
-                self.policies.inhibit_mapping = found.inhibit_policy_mapping;
-            }
-            (_, ParsedExtension::InhibitAnyPolicy(found)) => {
-                self.policies.inhibit_any = Some(found.skip_certs);
-            }
-            (_, ParsedExtension::SubjectKeyIdentifier(key)) => self.key_id = key.0.to_vec(),
-            (_, ParsedExtension::AuthorityKeyIdentifier(found)) => {
-                let key = found.key_identifier.as_ref();
-                self.issuer_key_id = key.map(|key| key.0.to_vec()).unwrap_or_default();
-            }
-            // Accept any DER sequence for CRL distribution points, the authority key identifier and authority information access:
-            // no check depends on them, and Go parses them only in part.
-            ("2.5.29.31" | "2.5.29.35" | "1.3.6.1.5.5.7.1.1", _) => {
-                der::sequence(extension.value)?;
-            }
-            // Refuse an extension with a known OID that `x509-parser` could not parse.
-            ("2.5.29.14" | "2.5.29.15" | "2.5.29.17" | "2.5.29.19", _)
-            | ("2.5.29.33" | "2.5.29.36" | "2.5.29.54", _) => return None,
+            "2.5.29.36" => self.policies.read_constraints(value)?,
+            "2.5.29.37" => self.usages = value.enter(SEQUENCE)?.each(Reader::identifier)?,
+            "2.5.29.54" => self.policies.read_inhibit_any(value)?,
+            "1.3.6.1.5.5.7.1.1" => _ = value.enter(SEQUENCE)?.each(skip_access_description)?,
             _ => return Some(false),
         }
         Some(true)
@@ -129,12 +134,32 @@ impl Extensions {
             Purpose::Client => (CLIENT_AUTH, "clientAuth"),
             Purpose::Server => (SERVER_AUTH, "serverAuth"),
         };
-        let allows = |usage: &Vec<u8>| [needed, ANY_USAGE].contains(&usage.as_slice());
+        let allows = |usage: &String| [needed, ANY_USAGE].contains(&usage.as_str());
         if self.usages.is_empty() || self.usages.iter().any(allows) {
             return Ok(());
         }
         Err(format!("has an extended key usage without {name}"))
     }
+}
+
+/// Reads a CRL distribution point as far as Go does. No check depends on it.
+fn skip_distribution_point(list: &mut Reader<'_>) -> Option<()> {
+    let mut point = list.enter(SEQUENCE)?;
+    if point.next_is(der::constructed(0)) {
+        let mut names = point.enter(der::constructed(0))?.enter(der::constructed(0))?;
+        while names.next_is(URI) {
+            names.any()?;
+        }
+    }
+    Some(())
+}
+
+/// Reads an element of the authority information access as far as Go does. No check depends on it.
+fn skip_access_description(list: &mut Reader<'_>) -> Option<()> {
+    let mut description = list.enter(SEQUENCE)?;
+    description.identifier()?;
+    description.content_or_empty(URI)?;
+    Some(())
 }
 
 fn invalid(id: &str) -> String {

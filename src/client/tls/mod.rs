@@ -6,7 +6,7 @@
 //! ```
 //!
 //! `rustls` runs the protocol. `verifier` checks the other side with Go's rules (`chain`) and with etcd's (`rules`).
-//! `pem` reads the files, and `certificate` a certificate.
+//! `pem` reads the files, and `certificate` a certificate. `web` has the rules for servers that are not members.
 //!
 //! A stream works on any [`AsyncRead`](futures_lite::io::AsyncRead) and [`AsyncWrite`](futures_lite::io::AsyncWrite).
 
@@ -31,8 +31,10 @@ mod signature;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod uri;
 mod verifier;
 mod watch;
+mod web;
 
 pub use self::error::{Cause, Error, Flaw, Role, Warning};
 pub use self::failure::{ALERT_RECEIVED, Failure};
@@ -44,5 +46,6 @@ pub use self::server_name::HANDSHAKE_RECORD;
 pub use self::stream::{Encrypted, Stream};
 pub use self::verifier::check_client;
 pub use self::watch::{Expiry, expiries, watch};
+pub use self::web::web_client;
 pub use urd_base::tls::{CipherSuite, Version};
 pub use urd_base::tls::{ServerDomain, Settings};

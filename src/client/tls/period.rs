@@ -4,9 +4,8 @@ use std::fmt;
 
 use chrono::{DateTime, NaiveDateTime};
 use rustls::pki_types::UnixTime;
-use x509_parser::asn1_rs::{Any, Tag};
 
-use super::der;
+use super::der::{GENERALIZED_TIME, Reader, UTC_TIME, Value};
 
 /// Unix time in seconds. It is printed as in RFC 3339.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,24 +17,37 @@ impl Time {
     }
 
     /// Parses a time in a certificate. Beyond RFC 5280, Go accepts a zone such as `+0100`, and a `UTCTime` without seconds.
-    fn parse(value: &Any<'_>) -> Option<Self> {
-        let text = str::from_utf8(value.data).ok()?;
+    fn parse(value: Value<'_>) -> Option<Self> {
+        let text = str::from_utf8(value.content).ok()?;
         let (digits, zone) = text.split_at(text.find(|it: char| !it.is_ascii_digit())?);
         let century = if digits < "50" { "20" } else { "19" };
-        let whole = match (der::kind(value)?, digits.len()) {
-            (Tag::UtcTime, 10) => format!("{century}{digits}00"),
-            (Tag::UtcTime, 12) => format!("{century}{digits}"),
-            (Tag::GeneralizedTime, 14) => digits.to_owned(),
+        let whole = match (value.tag, digits.len()) {
+            (UTC_TIME, 10) => format!("{century}{digits}00"),
+            (UTC_TIME, 12) => format!("{century}{digits}"),
+            (GENERALIZED_TIME, 14) => digits.to_owned(),
             _ => return None,
         };
-        Some(Self(match zone {
-            "Z" => {
-                NaiveDateTime::parse_from_str(&whole, "%Y%m%d%H%M%S").ok()?.and_utc().timestamp()
-            }
-            "+0000" | "-0000" => return None,
-            _ => DateTime::parse_from_str(&(whole + zone), "%Y%m%d%H%M%S%z").ok()?.timestamp(),
-        }))
+        // Go knows no leap seconds.
+        if whole.ends_with("60") {
+            return None;
+        }
+        let local = NaiveDateTime::parse_from_str(&whole, "%Y%m%d%H%M%S").ok()?;
+        Some(Self(local.and_utc().timestamp() - zone_seconds(zone)?))
     }
+}
+
+/// The seconds by which a zone is ahead of UTC. UTC itself must be written as `Z`.
+fn zone_seconds(zone: &str) -> Option<i64> {
+    let sign = match zone.as_bytes() {
+        b"Z" => return Some(0),
+        [b'+', b'0'..=b'9', _, _, _] => 1,
+        [b'-', b'0'..=b'9', _, _, _] => -1,
+        _ => return None,
+    };
+    let number: i64 = zone.get(1..)?.parse().ok()?;
+    let hours = number / 100;
+    let minutes = number % 100;
+    (number > 0 && hours <= 24 && minutes < 60).then_some(sign * (hours * 60 + minutes) * 60)
 }
 
 impl From<UnixTime> for Time {
@@ -71,9 +83,8 @@ pub enum OutOfDate {
 
 impl Period {
     pub(super) fn parse(validity: &[u8]) -> Option<Self> {
-        let times = der::sequence(validity)?;
-        let (not_before, not_after) = (Time::parse(times.first()?)?, Time::parse(times.get(1)?)?);
-        Some(Self { not_before, not_after })
+        let mut times = Reader::new(validity);
+        Some(Self { not_before: Time::parse(times.any()?)?, not_after: Time::parse(times.any()?)? })
     }
 
     pub(super) fn check(self, now: Time) -> Result<(), OutOfDate> {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::der;
+use super::der::{self, IDENTIFIER, INTEGER, Reader, SEQUENCE};
 
 /// The encoded identifier of `anyPolicy`.
 const ANY: &[u8] = &[0x55, 0x1d, 0x20, 0];
@@ -15,19 +15,47 @@ const ANY: &[u8] = &[0x55, 0x1d, 0x20, 0];
 pub(super) struct Policies {
     asserted: BTreeSet<Vec<u8>>,
     /// The extension `policyMappings`: pairs of an issuer's policy OID and the subject's equivalent one.
-    pub(super) mappings: Vec<(Vec<u8>, Vec<u8>)>,
-    pub(super) require_explicit: Option<u32>,
-    pub(super) inhibit_mapping: Option<u32>,
-    pub(super) inhibit_any: Option<u32>,
+    mappings: Vec<(Vec<u8>, Vec<u8>)>,
+    require_explicit: Option<u32>,
+    inhibit_mapping: Option<u32>,
+    inhibit_any: Option<u32>,
 }
 
 impl Policies {
     /// Reads the value of the extension `certificatePolicies`. `None` if it is invalid or has a policy twice.
-    pub(super) fn set_asserted(&mut self, value: &[u8]) -> Option<()> {
-        for policy in der::sequence(value)? {
-            let id = der::identifier(der::elements(&policy)?.first()?)?;
-            self.asserted.insert(id.to_vec()).then_some(())?;
+    pub(super) fn read_asserted(&mut self, mut value: Reader<'_>) -> Option<()> {
+        for id in value.enter(SEQUENCE)?.each(|list| list.enter(SEQUENCE)?.long_identifier())? {
+            if !self.asserted.insert(id.to_vec()) {
+                return None;
+            }
         }
+        Some(())
+    }
+
+    /// Reads the value of the extension `policyMappings`. `None` if it is invalid.
+    pub(super) fn read_mappings(&mut self, mut value: Reader<'_>) -> Option<()> {
+        self.mappings = value.enter(SEQUENCE)?.each(|list| {
+            let mut pair = list.enter(SEQUENCE)?;
+            Some((pair.content(IDENTIFIER)?.to_vec(), pair.content(IDENTIFIER)?.to_vec()))
+        })?;
+        Some(())
+    }
+
+    /// Reads the value of the extension `policyConstraints`. `None` if it is invalid.
+    pub(super) fn read_constraints(&mut self, mut value: Reader<'_>) -> Option<()> {
+        let mut fields = value.enter(SEQUENCE)?;
+        if fields.next_is(der::primitive(0)) {
+            self.require_explicit = constraint(fields.number(der::primitive(0))?);
+        }
+        if fields.next_is(der::primitive(1)) {
+            self.inhibit_mapping = constraint(fields.number(der::primitive(1))?);
+        }
+        Some(())
+    }
+
+    /// Reads the value of the extension `inhibitAnyPolicy`. `None` if it is invalid.
+    pub(super) fn read_inhibit_any(&mut self, mut value: Reader<'_>) -> Option<()> {
+        self.inhibit_any = constraint(value.number(INTEGER)?);
         Some(())
     }
 
@@ -56,6 +84,11 @@ impl Policies {
         }
         expected
     }
+}
+
+/// A constraint from its encoded number. Go ignores a negative one, and no chain is long enough for one beyond 32 bits.
+fn constraint(certificates: i64) -> Option<u32> {
+    certificates.try_into().ok()
 }
 
 /// Whether a certificate chain meets its policy constraints. `intermediates` run from the root towards `leaf`, without the

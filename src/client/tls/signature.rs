@@ -4,12 +4,8 @@ use std::fmt;
 
 use aws_lc_rs::signature::{self as algorithms, UnparsedPublicKey, VerificationAlgorithm};
 use rustls::SignatureScheme;
-use x509_parser::asn1_rs::{Any, Tag};
-use x509_parser::prelude::{AlgorithmIdentifier, SubjectPublicKeyInfo};
-use x509_parser::public_key;
-use x509_parser::signature_algorithm::RsaSsaPssParams;
 
-use super::der::dotted;
+use super::der::{Algorithm, INTEGER, NULL, Reader, SEQUENCE, Value};
 
 /// Advice for error messages, which lists the supported types of public keys.
 pub(super) const SUPPORTED_KEYS: &str =
@@ -48,8 +44,8 @@ pub(super) enum Scheme {
 
 impl Scheme {
     /// Parses a certificate's signature algorithm. If it is unsupported, the error text completes the phrase "signed with ...".
-    pub(super) fn of(algorithm: &AlgorithmIdentifier<'_>) -> Result<Self, String> {
-        let id = dotted(&algorithm.algorithm).unwrap_or_default();
+    pub(super) fn of(algorithm: &Algorithm<'_>) -> Result<Self, String> {
+        let id = &algorithm.id;
         Ok(match id.as_str() {
             "1.2.840.113549.1.1.11" => Self::Pkcs1(Hash::Sha256),
             "1.2.840.113549.1.1.12" => Self::Pkcs1(Hash::Sha384),
@@ -57,12 +53,10 @@ impl Scheme {
             "1.2.840.10045.4.3.2" => Self::Ecdsa(Hash::Sha256),
             "1.2.840.10045.4.3.3" => Self::Ecdsa(Hash::Sha384),
             "1.2.840.10045.4.3.4" => Self::Ecdsa(Hash::Sha512),
-            "1.3.101.112" if algorithm.parameters.is_none() => Self::Ed25519,
-            "1.2.840.113549.1.1.10" => {
-                Self::Pss(algorithm.parameters.as_ref().and_then(pss_hash).ok_or(
-                    "unsupported parameters of RSA-PSS: the salt must be as long as the hash",
-                )?)
-            }
+            "1.3.101.112" if algorithm.parameters.is_empty() => Self::Ed25519,
+            "1.2.840.113549.1.1.10" => Self::Pss(pss_hash(algorithm.parameters).ok_or(
+                "unsupported parameters of RSA-PSS: the salt must be as long as the hash",
+            )?),
             "1.2.840.113549.1.1.4" => return Err("MD5, which is insecure".to_owned()),
             "1.2.840.113549.1.1.5" | "1.3.14.3.2.29" | "1.2.840.10045.4.1" => {
                 return Err("SHA-1, which is insecure".to_owned());
@@ -72,19 +66,27 @@ impl Scheme {
     }
 }
 
-fn pss_hash(parameters: &Any<'_>) -> Option<Hash> {
-    let parameters = RsaSsaPssParams::try_from(parameters).ok()?;
-    let id = dotted(parameters.hash_algorithm_oid()).ok()?;
-    let hash = match (id.as_str(), parameters.salt_length()) {
+/// The hash in the parameters of RSA-PSS. `None` unless the mask has the same one, and the salt is as long.
+fn pss_hash(parameters: &[u8]) -> Option<Hash> {
+    let mut fields = Reader::new(parameters).enter(SEQUENCE)?;
+    let digest = fields.explicit(0)?.algorithm()?;
+    let mask = fields.explicit(1)?.algorithm()?;
+    let mask_digest = Reader::new(mask.parameters).algorithm()?;
+    let salt_bytes = fields.explicit(2)?.number(INTEGER)?;
+    let trailer = match fields.is_empty() {
+        true => 1,
+        false => fields.explicit(3)?.number(INTEGER)?,
+    };
+    let hash = match (digest.id.as_str(), salt_bytes) {
         ("2.16.840.1.101.3.4.2.1", 32) => Hash::Sha256,
         ("2.16.840.1.101.3.4.2.2", 48) => Hash::Sha384,
         ("2.16.840.1.101.3.4.2.3", 64) => Hash::Sha512,
         _ => return None,
     };
-    let mask = parameters.mask_gen_algorithm().ok()?;
-    let is_usual = dotted(&mask.mgf).ok()? == "1.2.840.113549.1.1.8"
-        && dotted(&mask.hash).ok()? == id
-        && parameters.trailer_field() == 1;
+    let is_usual = mask.id == "1.2.840.113549.1.1.8"
+        && mask_digest.id == digest.id
+        && [digest, mask_digest].iter().all(|it| matches!(it.parameters, [] | NULL))
+        && trailer == 1;
     is_usual.then_some(hash)
 }
 
@@ -125,23 +127,23 @@ pub(super) struct PublicKey {
 
 impl PublicKey {
     /// Parses a certificate's public key. Fails if Go's parser would. A key of an unknown kind parses, but verifies no signature.
-    pub(super) fn parse(info: &SubjectPublicKeyInfo<'_>) -> Result<Self, String> {
-        let bytes = info.subject_public_key.data.to_vec();
-        let parameters = info.algorithm.parameters.as_ref();
-        let id = dotted(&info.algorithm.algorithm)?;
+    pub(super) fn parse(info: Value<'_>) -> Result<Self, String> {
+        let mut fields = Reader::new(info.content);
+        let Algorithm { id, parameters } = fields.algorithm().ok_or("has an invalid key")?;
+        let bytes = fields.bits().ok_or("has an invalid key")?.right_aligned();
         let kind = match id.as_str() {
-            "1.2.840.113549.1.1.1" => match (parameters.map(Any::tag), info.parsed()) {
-                (Some(Tag::Null), Ok(public_key::PublicKey::RSA(key))) => {
-                    Kind::Rsa(bits(key.modulus))
-                }
-                _ => return Err("has an invalid RSA key".to_owned()),
-            },
+            "1.2.840.113549.1.1.1" => {
+                Kind::Rsa(modulus_bits(parameters, &bytes).ok_or("has an invalid RSA key")?)
+            }
             "1.2.840.10045.2.1" => Kind::Ecdsa(curve(parameters, &bytes)?),
-            "1.3.101.112" if parameters.is_none() && bytes.len() == 32 => Kind::Ed25519,
+            "1.3.101.112" if parameters.is_empty() && bytes.len() == 32 => Kind::Ed25519,
             "1.3.101.112" => return Err("has an invalid Ed25519 key".to_owned()),
+            "1.2.840.10040.4.1" if !is_dsa_key(parameters, &bytes) => {
+                return Err("has an invalid DSA key".to_owned());
+            }
             _ => Kind::Other(id),
         };
-        Ok(Self { kind, info: info.raw.to_vec(), bytes })
+        Ok(Self { kind, info: info.encoded.to_vec(), bytes })
     }
 
     pub(super) fn is_supported(&self) -> bool {
@@ -191,21 +193,43 @@ fn bits(number: &[u8]) -> usize {
     first + 8 * bytes.count()
 }
 
-/// The size in bits of the named curve in an ECDSA key's `parameters`.
-fn curve(parameters: Option<&Any<'_>>, point: &[u8]) -> Result<usize, String> {
-    let named = parameters.filter(|value| value.tag() == Tag::Oid);
-    let named = named.and_then(|value| value.as_oid().ok());
+/// The size in bits of an RSA key. `None` if the key is invalid.
+fn modulus_bits(parameters: &[u8], key: &[u8]) -> Option<usize> {
+    let mut numbers = Reader::new(key).enter(SEQUENCE)?;
+    let modulus = numbers.positive()?;
+    let exponent = numbers.number(INTEGER)?;
+    (parameters == NULL && exponent > 0).then(|| bits(modulus))
+}
+
+/// Whether a DSA key and its three parameters are positive numbers.
+fn is_dsa_key(parameters: &[u8], key: &[u8]) -> bool {
+    let Some(mut numbers) = Reader::new(parameters).enter(SEQUENCE) else { return false };
+    Reader::new(key).positive().is_some() && (0..3).all(|_| numbers.positive().is_some())
+}
+
+/// The size in bits of the named curve in an ECDSA key's `parameters`. Fails if `point` is not on that curve.
+fn curve(parameters: &[u8], point: &[u8]) -> Result<usize, String> {
+    let named = Reader::new(parameters).identifier();
     let named =
         named.ok_or("has an ECDSA key with explicit parameters instead of a curve's name")?;
-    let bits: usize = match dotted(&named)?.as_str() {
+    let bits: usize = match named.as_str() {
         "1.3.132.0.33" => 224,
         "1.2.840.10045.3.1.7" => 256,
         "1.3.132.0.34" => 384,
         "1.3.132.0.35" => 521,
         id => return Err(format!("has a key on the unsupported curve {id}; {SUPPORTED_KEYS}")),
     };
-    match point {
-        [4, coordinates @ ..] if coordinates.len() == 2 * bits.div_ceil(8) => Ok(bits),
-        _ => Err("has an ECDSA key that is compressed or invalid".to_owned()),
+    if !matches!(point, [4, coordinates @ ..] if coordinates.len() == 2 * bits.div_ceil(8)) {
+        return Err("has an ECDSA key that is compressed or invalid".to_owned());
     }
+    let algorithm = match bits {
+        256 => &algorithms::ECDSA_P256_SHA256_ASN1,
+        384 => &algorithms::ECDSA_P384_SHA384_ASN1,
+        521 => &algorithms::ECDSA_P521_SHA512_ASN1,
+        // AWS-LC cannot check a point of P-224. Such a key verifies no signature here.
+        _ => return Ok(bits),
+    };
+    let parsed = UnparsedPublicKey::new(algorithm, point).parse();
+    parsed.or(Err("has an ECDSA key that is not on its curve"))?;
+    Ok(bits)
 }

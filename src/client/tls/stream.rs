@@ -102,7 +102,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
         poll_fn(|context| encrypted.poll_handshake(context)).await?;
         let certificate = encrypted.tls.peer_certificates().and_then(<[_]>::first);
         if let Some(certificate) = certificate {
-            let certificate = Certificate::parse(certificate).map_err(failed)?;
+            // The verifier has decided whether a negative serial number is allowed.
+            let certificate = Certificate::parse_with_any_serial(certificate).map_err(failed)?;
             let is_resumed = encrypted.tls.handshake_kind() == Some(HandshakeKind::Resumed);
             if is_resumed && matches!(encrypted.tls, Connection::Server(_)) {
                 // Check the validity period again: for a resumed session, `rustls` does not verify the certificate.

@@ -33,7 +33,8 @@ macro_rules! check_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            check_signature(Version::Tls12, &Self::signed(message), certificate, signature)
+            let certificate = Certificate::parse(certificate)?;
+            check_signature(Version::Tls12, &Self::signed(message), &certificate, signature)
         }
 
         fn verify_tls13_signature(
@@ -42,7 +43,7 @@ macro_rules! check_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            check_signature(Version::Tls13, message, certificate, signature)
+            check_signature(Version::Tls13, message, &Certificate::parse(certificate)?, signature)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -51,13 +52,12 @@ macro_rules! check_signatures {
     };
 }
 
-fn check_signature(
+pub(super) fn check_signature(
     version: Version,
     message: &[u8],
-    certificate: &CertificateDer<'_>,
+    certificate: &Certificate,
     signed: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
-    let certificate = Certificate::parse(certificate)?;
     certificate.check_key()?;
     let offered = HANDSHAKE_SCHEMES.iter().find(|(number, _)| *number == signed.scheme);
     let scheme = offered

@@ -165,16 +165,19 @@ def key(kind="P-256", use="leaf"):
 
 
 class Certificate:
-    """Signed by `issuer`, or by itself without one. `salt` selects RSA-PSS. The other options replace parts by DER."""
+    """Signed by `issuer`, or by itself without one. `salt` selects RSA-PSS. The other options replace parts by DER.
+
+    `edit` changes the list of the encoded fields before they are signed.
+    """
 
     def __init__(self, issuer, *extensions, name=None, own=None, version=3, serial=None, start=None, end=None,
-                 digest="sha256", salt=None, signer=None, issuer_name=None, public=None, inner=None):
+                 digest="sha256", salt=None, signer=None, issuer_name=None, public=None, inner=None, edit=None, algorithm=None):
         self.issuer, self.key = issuer, own or key()
         name = f"certificate {next(COUNTER)}" if name is None else name
         self.name = subject(name) if isinstance(name, str) else name
         signer = signer or (issuer or self).key
-        algorithm = signer.algorithm(digest, salt)
-        signed = sequence(
+        algorithm = algorithm or signer.algorithm(digest, salt)
+        fields = [
             tagged(0xA0, integer(version - 1)) if version > 1 else b"",
             serial or integer(next(COUNTER)),
             inner or algorithm,
@@ -183,7 +186,8 @@ class Certificate:
             self.name,
             public or self.key.public,
             tagged(0xA3, sequence(*extensions)) if extensions else b"",
-        )
+        ]
+        signed = sequence(*(edit(fields) if edit else fields))
         self.der = sequence(signed, algorithm, tagged(3, b"\0", signer.sign(signed, digest, salt)))
         self.pem = pem("CERTIFICATE", self.der)
 

@@ -87,6 +87,58 @@ def of_leaves():
     yield row(YES, "an empty list of names", leaf(CA, names()))
 
 
+def of_encodings():
+    """Invalid DER, which a lenient parser skips or reads in part. The verdicts are those of Go 1.26's parser.
+
+    OpenSSL cannot send most of these certificates. So each is in the client's file of CAs, which must be valid as a whole.
+    """
+    common_name, cut_short = oid("2.5.4.3"), b"\x30\x05\x06"
+    root_name, app_name = sequence(common_name, tagged(12, "root")), sequence(common_name, tagged(12, "app"))
+
+    def field(index, change):
+        return leaf(CA, HERE, edit=lambda fields: [*fields[:index], change(fields[index]), *fields[index + 1:]])
+
+    def trusting(verdict, what, certificate):
+        return row(verdict, what, SERVER, files={"cacert": CA.pem + certificate.pem})
+
+    def rsa(modulus, exponent):
+        return sequence(sequence(oid("1.2.840.113549.1.1.1"), NULL), tagged(3, b"\0", sequence(modulus, exponent)))
+
+    for what, shape in {
+        "a second name in a SEQUENCE instead of a SET": leaf(CA, name=sequence(tagged(0x31, root_name), sequence(app_name))),
+        "an attribute that is cut short": leaf(CA, name=sequence(tagged(0x31, root_name, cut_short))),
+        "a noncharacter in a BMPString": leaf(CA, name=subject(tagged(0x1E, b"\xff\xfe"))),
+        "a length that is not the shortest": leaf(CA, serial=b"\x02\x81\x01\x01"),
+        "a version with another value after it": field(0, lambda _: tagged(0xA0, integer(2), NULL)),
+        "a version in a primitive field": field(0, lambda old: b"\x80" + old[1:]),
+        "extensions in a SET": field(7, lambda _: tagged(0xA3, tagged(0x31, HERE))),
+        "an identifier with a leading zero": leaf(CA, sequence(tagged(6, b"\x2a\x80\x01"), tagged(4))),
+        "an identifier that is cut short": leaf(CA, extension(37, sequence(oid("1.3.6.1.5.5.7.3.2"), tagged(6, b"\x2a\x81")))),
+        "a boolean of 1": leaf(CA, extension(19, sequence(tagged(1, b"\x01")))),
+        "a negative path length": leaf(CA, basic(True, -1)),
+        "a key usage with a padding bit": leaf(CA, extension(15, tagged(3, b"\x07\x81"))),
+        "a list of names that is cut short": leaf(CA, extension(17, sequence(tagged(0x82, "a"), b"\x82\x05"))),
+        "a distribution point without a full name": leaf(CA, extension(31, sequence(sequence(tagged(0xA0, tagged(0xA1)))))),
+        "an access description without a method": leaf(CA, extension("1.3.6.1.5.5.7.1.1", sequence(sequence(NULL)))),
+        "an issuer's key identifier that is cut short": leaf(CA, extension(35, sequence(b"\x80\x05"))),
+        "a policy mapping with one policy": leaf(CA, extension(33, sequence(sequence(oid("1.2.3"))))),
+        "a policy constraint without a number": leaf(CA, extension(36, sequence(tagged(0x80)))),
+        "name constraints with another value after them": leaf(CA, extension(30, sequence(tagged(0xA0, sequence(tagged(0x82, "a")))) + NULL)),
+        "a constraint with a quote in a quoted mailbox": leaf(CA, constraints(['email:"a"b"@c'])),
+        "a leap second": leaf(CA, end=tagged(0x18, "99991231235960Z")),
+        "a time zone with a colon": leaf(CA, end=date(2, "%y%m%d%H%M%S+01:00")),
+        "a point that is not on its curve": leaf(CA, public=key().public[:-8] + bytes(8)),
+        "a negative modulus": leaf(CA, public=rsa(integer(-2 ** 2047), integer(3))),
+        "an exponent of zero": leaf(CA, public=rsa(integer(2 ** 2047 + 1), integer(0))),
+        "a DSA key without parameters": leaf(CA, public=sequence(sequence(oid("1.2.840.10040.4.1")), tagged(3, b"\0", integer(1)))),
+    }.items():
+        yield trusting(NO, what, shape)
+    for uri in ["a://b:port", "a://b/%zz", "a://b#%", "a://u^@b", "a://b|c", "a://%41", "a://[b]", "a://b[", ":a", "1:a", "https://a:1:2"]:
+        yield trusting(NO, f"the URI {uri}", leaf(CA, names(f"URI:{uri}")))
+    for uri in ["a://u:p@[fe80::1%25e]:1/%20?%#f", "a://b:1:2", "a:%", "/a:b"]:
+        yield trusting(YES, f"the URI {uri}", leaf(CA, names(f"URI:{uri}")))
+
+
 def of_keys():
     for kind in ["P-384", "P-521", "ED25519", "RSA-2048"]:
         yield row(YES, f"a key of {kind}", leaf(CA, own=key(kind)))
@@ -107,6 +159,10 @@ def of_keys():
     for digest, salt in [("sha256", 32), ("sha384", 48), ("sha512", 64)]:
         yield row(YES, f"RSA-PSS with {digest}", leaf(with_rsa, digest=digest, salt=salt))
     yield row(NO, "RSA-PSS with the longest salt", leaf(with_rsa, salt=222), says="salt")
+    hashed = sequence(oid("2.16.840.1.101.3.4.2.1"), NULL)
+    mask = tagged(0xA1, sequence(oid("1.2.840.113549.1.1.8"), hashed))
+    padded_pss = sequence(oid("1.2.840.113549.1.1.10"), sequence(tagged(0xA0, hashed), mask, tagged(0xA2, integer(32), NULL)))
+    yield row(NO, "RSA-PSS with another value after the salt", leaf(with_rsa, salt=32, algorithm=padded_pss))
     yield row(YES, "P-256 with SHA-512", leaf(CA, digest="sha512"))
     yield row(NO, "ECDSA with SHA-224", leaf(CA, digest="sha224"))
     yield row(NO, "ECDSA with SHA-1", leaf(CA, digest="sha1"))
@@ -254,6 +310,7 @@ def common_names():
 def servers():
     """A server at 127.0.0.1 shows the shape to the command-line client. `files` are the texts of the client's files,
     and `variables` name further ones. In `SSL_CERT_DIR`, each text is a file in another directory."""
+    yield from of_encodings()
     yield row(YES, "CA:TRUE and usage any", leaf(BELOW, HERE, basic(True), purposes("any")))
     yield row(YES, "listed with CA:TRUE", [listed(HERE, basic(True))])
     yield row(NO, "listed for another address", [listed(names("IP:10.0.0.1"))], says="it is for 10.0.0.1")

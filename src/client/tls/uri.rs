@@ -1,0 +1,79 @@
+//! The URIs among a certificate's alternative names. Go refuses a certificate with one that `url.Parse` refuses.
+
+use std::net::Ipv6Addr;
+
+/// The host of a URI with its port, still percent-encoded. Empty if it has none. `None` if the URI is invalid.
+pub(super) fn host(uri: &str) -> Option<&str> {
+    let (uri, fragment) = uri.split_once('#').unwrap_or((uri, ""));
+    if uri.contains(|it: char| it.is_ascii_control()) || !has_valid_escapes(fragment) {
+        return None;
+    }
+    let scheme = uri.split_once(':').map(|(before, _)| before).filter(|it| is_scheme(it));
+    let rest = uri.get(scheme.map_or(0, |scheme| scheme.len() + 1)..)?;
+    let rest = rest.split('?').next()?;
+    if scheme.is_some() && !rest.starts_with('/') {
+        // The rest of a URI such as `urn:a:b` has no structure.
+        return Some("");
+    }
+    if rest.split('/').next()?.contains(':') || !has_valid_escapes(rest) {
+        return None;
+    }
+    let Some(rest) = rest.strip_prefix("//") else { return Some("") };
+    let authority = rest.split('/').next()?;
+    let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
+    let is_web = ["http", "https"].iter().any(|it| it.eq_ignore_ascii_case(scheme.unwrap_or("")));
+    (has_only(user, b"@%") && is_host(host, is_web)).then_some(host)
+}
+
+fn is_scheme(text: &str) -> bool {
+    text.starts_with(|it: char| it.is_ascii_alphabetic())
+        && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"+-.".contains(&it))
+}
+
+/// Whether two hexadecimal digits follow each `%`.
+fn has_valid_escapes(text: &str) -> bool {
+    text.split('%').skip(1).all(|after| escaped(after).is_some())
+}
+
+/// The byte that the two hexadecimal digits at the beginning of `text` encode.
+fn escaped(text: &str) -> Option<u8> {
+    let digits = text.get(..2).filter(|it| it.bytes().all(|digit| digit.is_ascii_hexdigit()))?;
+    u8::from_str_radix(digits, 16).ok()
+}
+
+/// Whether a user or a host may have this byte without an escape. Each of the two allows some `others`.
+fn is_plain(byte: u8, others: &[u8]) -> bool {
+    byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:".contains(&byte) || others.contains(&byte)
+}
+
+fn has_only(text: &str, others: &[u8]) -> bool {
+    text.bytes().all(|byte| is_plain(byte, others))
+}
+
+/// Whether `text` is a host with an optional port. Unless `is_web`, the host may have colons, too.
+fn is_host(text: &str, is_web: bool) -> bool {
+    let is_port = |port: &str| port.bytes().all(|digit| digit.is_ascii_digit());
+    if !has_only(text.strip_prefix('[').unwrap_or(text), b"]<>\"%") {
+        return false;
+    }
+    if let Some(rest) = text.strip_prefix('[') {
+        let Some((address, after)) = rest.rsplit_once(']') else { return false };
+        return is_ipv6(address)
+            && (after.is_empty() || after.strip_prefix(':').is_some_and(is_port));
+    }
+    let parts = if is_web { text.split_once(':') } else { text.rsplit_once(':') };
+    // Other escapes are invalid in a host, or give bytes that are invalid in a domain.
+    text.split('%').skip(1).all(|after| escaped(after) == Some(b'%'))
+        && parts.is_none_or(|(_, port)| is_port(port))
+}
+
+/// Whether `text` is an IPv6 address, which may have a zone after an escaped `%`.
+fn is_ipv6(text: &str) -> bool {
+    let Some((address, zone)) = text.split_once("%25") else {
+        return text.parse::<Ipv6Addr>().is_ok();
+    };
+    let mut escapes = zone.split('%').skip(1).map(escaped);
+    address.parse::<Ipv6Addr>().is_ok()
+        && !zone.is_empty()
+        && escapes.all(|byte| byte.is_some_and(|byte| is_plain(byte, b"[]<>\"%")))
+}
