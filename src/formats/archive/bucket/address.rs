@@ -1,14 +1,16 @@
-//! Where a bucket is, and the keys for it. The variables and the file of credentials are those of AWS' tools.
+//! Where a bucket is.
 
+use std::fmt;
 use std::path::PathBuf;
-use std::{env, fmt, fs};
 
-use rusty_s3::{Bucket, Credentials, UrlStyle};
+use rusty_s3::{Bucket, UrlStyle};
+
+use super::variables::Variables;
 
 const SCHEME: &str = "s3://";
 const REGION_DEFAULT: &str = "us-east-1";
 
-/// The location of an archive in a bucket: `s3://BUCKET/PREFIX?endpoint=URL&region=NAME`. It has no secrets.
+/// The location of an archive in a bucket: `s3://BUCKET/PREFIX?endpoint=URL&region=NAME&style=STYLE`. It has no secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     bucket: String,
@@ -16,6 +18,25 @@ pub struct Address {
     pub(super) prefix: String,
     endpoint: Option<String>,
     region: Option<String>,
+    style: Option<Style>,
+}
+
+/// Where a request names its bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Style {
+    /// `https://HOST/BUCKET/KEY`
+    Path,
+    /// `https://BUCKET.HOST/KEY`
+    Virtual,
+}
+
+impl Style {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Path => "path",
+            Self::Virtual => "virtual",
+        }
+    }
 }
 
 impl Address {
@@ -35,38 +56,53 @@ impl Address {
             return Err("the prefix must not contain . or ..".to_owned());
         }
         let prefix = parts.map(|part| format!("{part}/")).collect();
-        let mut address = Self { bucket: bucket.to_owned(), prefix, endpoint: None, region: None };
+        let mut address =
+            Self { bucket: bucket.to_owned(), prefix, endpoint: None, region: None, style: None };
         for parameter in query.split('&').filter(|it| !it.is_empty()) {
             match parameter.split_once('=').unwrap_or((parameter, "")) {
                 ("endpoint", url) => address.endpoint = Some(url.to_owned()),
                 ("region", name) => address.region = Some(name.to_owned()),
+                ("style", "path") => address.style = Some(Style::Path),
+                ("style", "virtual") => address.style = Some(Style::Virtual),
+                ("style", name) => {
+                    return Err(format!("unknown style {name:?}: there are path and virtual"));
+                }
                 (name, _) => {
                     return Err(format!(
-                        "unknown parameter {name:?}: there are endpoint and region"
+                        "unknown parameter {name:?}: there are endpoint, region and style"
                     ));
                 }
             }
         }
-        address.resolve().map(|_| address)
+        address.resolve(&Variables::of_process())?;
+        Ok(address)
     }
 
-    pub(super) fn resolve(&self) -> Result<Bucket, String> {
-        let region =
-            self.region.clone().or_else(|| variable(&["AWS_REGION", "AWS_DEFAULT_REGION"]));
-        let region = region.unwrap_or_else(|| REGION_DEFAULT.to_owned());
-        let given = self
-            .endpoint
-            .clone()
-            .or_else(|| variable(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]));
+    /// The bucket with its endpoint and region. What the URL does not give comes from `variables`, as for AWS' tools.
+    pub(super) fn resolve(&self, variables: &Variables) -> Result<Bucket, String> {
+        let region = self.region.as_deref();
+        let region = region.or_else(|| variables.first(&["AWS_REGION", "AWS_DEFAULT_REGION"]));
+        let region = region.unwrap_or(REGION_DEFAULT);
+        let given = self.endpoint.as_deref();
+        let given = given.or_else(|| variables.first(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]));
         // A bucket name with a dot goes into the path: AWS' certificates do not cover it as a host name.
         let is_hosted = given.is_none() && !self.bucket.contains('.');
-        let style = if is_hosted { UrlStyle::VirtualHost } else { UrlStyle::Path };
-        let endpoint = given.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
-        let invalid =
-            || "the endpoint is not valid: write it like https://s3.example.com:9000".to_owned();
-        let url = Some(endpoint).filter(|it| !it.contains('@')).and_then(|it| it.parse().ok());
-        Bucket::new(url.ok_or_else(invalid)?, style, self.bucket.clone(), region)
-            .map_err(|_| invalid())
+        let style = self.style.unwrap_or(if is_hosted { Style::Virtual } else { Style::Path });
+        let endpoint = given.map_or_else(|| endpoint_of_aws("s3", region), str::to_owned);
+        let invalid = "the endpoint is not valid: write it like https://s3.example.com:9000";
+        if endpoint.contains('@') {
+            return Err(invalid.to_owned());
+        }
+        let in_style = |style| {
+            Bucket::new(endpoint.parse().ok()?, style, self.bucket.clone(), region.to_owned()).ok()
+        };
+        let in_path = in_style(UrlStyle::Path).ok_or(invalid)?;
+        match style {
+            Style::Path => Ok(in_path),
+            Style::Virtual => in_style(UrlStyle::VirtualHost).ok_or_else(|| {
+                "the bucket and the endpoint do not form a host name: add style=path".to_owned()
+            }),
+        }
     }
 
     /// The `s3://` URL of the object `name`, to show in error and log messages.
@@ -78,60 +114,22 @@ impl Address {
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{SCHEME}{}", format!("{}/{}", self.bucket, self.prefix).trim_end_matches('/'))?;
-        let given = [("endpoint", &self.endpoint), ("region", &self.region)];
-        let given = given.into_iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
+        let given = [
+            ("endpoint", self.endpoint.as_deref()),
+            ("region", self.region.as_deref()),
+            ("style", self.style.map(Style::name)),
+        ];
+        let given = given.into_iter().filter_map(|(name, value)| Some((name, value?)));
         given
-            .zip(['?', '&'])
+            .zip(['?', '&', '&'])
             .try_for_each(|((name, value), before)| write!(f, "{before}{name}={value}"))
     }
 }
 
-/// The value of the first environment variable in `names` that is set and not empty.
-pub(super) fn variable(names: &[&str]) -> Option<String> {
-    names.iter().find_map(|name| env::var(name).ok().filter(|value| !value.is_empty()))
-}
-
-/// Reads the AWS keys from the environment or the credentials file, never from a metadata service. Not cached, since keys rotate.
-pub(super) fn credentials() -> Result<Credentials, String> {
-    let of_variables = keys(|name| variable(&[&name.to_ascii_uppercase()]));
-    of_variables.map(Ok).unwrap_or_else(|| {
-        let home = || Some(format!("{}/.aws/credentials", variable(&["HOME"])?));
-        let path = variable(&["AWS_SHARED_CREDENTIALS_FILE"]).or_else(home).unwrap_or_default();
-        let profile = variable(&["AWS_PROFILE"]).unwrap_or_else(|| "default".to_owned());
-        let text = fs::read_to_string(&path).map_err(|error| error.to_string());
-        let found = text.and_then(|text| {
-            keys(|name| setting(&text, &profile, name)).ok_or(format!("no keys in [{profile}]"))
-        });
-        found.map_err(|reason| {
-            format!(
-                "there are no keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_SHARED_CREDENTIALS_FILE ({path}: {reason})"
-            )
-        })
-    })
-}
-
-fn keys(get: impl Fn(&str) -> Option<String>) -> Option<Credentials> {
-    // Trim the AWS credentials, because a secret that was made from a file often ends with a line feed.
-    let get = |name| get(name).map(|value| value.trim().to_owned());
-    let (key, secret) = (get("aws_access_key_id")?, get("aws_secret_access_key")?);
-    Some(match get("aws_session_token") {
-        Some(token) => Credentials::new_with_token(key, secret, token),
-        None => Credentials::new(key, secret),
-    })
-}
-
-/// Looks up the value of the key `name` under `[section]` in the text of an INI file.
-fn setting(text: &str, section: &str, name: &str) -> Option<String> {
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
-    let is_head = |line: &&str| {
-        line.strip_prefix('[')
-            .and_then(|it| it.split_once(']'))
-            .is_some_and(|it| it.0.trim() == section)
-    };
-    let own =
-        lines.skip_while(|line| !is_head(line)).skip(1).take_while(|line| !line.starts_with('['));
-    let mut pairs = own.filter_map(|line| line.split_once('='));
-    pairs.find(|(key, _)| key.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value.to_owned())
+/// The endpoint of one of AWS' services in `region`.
+pub(super) fn endpoint_of_aws(service: &str, region: &str) -> String {
+    let country = if region.starts_with("cn-") { ".cn" } else { "" };
+    format!("https://{service}.{region}.amazonaws.com{country}")
 }
 
 #[cfg(test)]
@@ -144,6 +142,10 @@ mod tests {
             ("s3://b", "s3://b"),
             ("s3://b//x/y z/", "s3://b/x/y z"),
             ("s3://b/x?region=r&endpoint=http://h:9", "s3://b/x?endpoint=http://h:9&region=r"),
+            (
+                "s3://b?style=path&region=r&endpoint=http://h",
+                "s3://b?endpoint=http://h&region=r&style=path",
+            ),
         ] {
             assert_eq!(Address::parse(text).unwrap().to_string(), shown);
         }
@@ -153,18 +155,26 @@ mod tests {
             ("s3://key:secret@b/x", "name of the bucket"),
             ("s3://b/../x", "prefix"),
             ("s3://b?endpoint=h:9", "endpoint"),
-            ("s3://b?style=path", "unknown parameter"),
+            ("s3://b?acl=private", "unknown parameter"),
+            ("s3://b?style=host", "unknown style"),
+            ("s3://b?endpoint=http://10.0.0.1&style=virtual", "add style=path"),
         ] {
             assert!(Address::parse(text).unwrap_err().contains(reason), "{text}");
         }
     }
 
     #[test]
-    fn a_file_has_the_keys_of_each_profile() {
-        let text = "\u{feff}[other]\r\naws_access_key_id=a\r\n; remark\r\n[ default ]\r\nAWS_ACCESS_KEY_ID = b\r\n\
-                    aws_secret_access_key = c= \r\n";
-        let found = keys(|name| setting(text, "default", name)).unwrap();
-        assert_eq!((found.key(), found.secret(), found.token()), ("b", "c=", None));
-        assert!(keys(|name| setting(text, "other", name)).is_none());
+    fn the_style_puts_the_bucket_into_the_host_or_the_path() {
+        for (text, url) in [
+            ("s3://b", "https://b.s3.us-east-1.amazonaws.com/"),
+            ("s3://b?region=cn-north-1", "https://b.s3.cn-north-1.amazonaws.com.cn/"),
+            ("s3://b?style=path", "https://s3.us-east-1.amazonaws.com/b/"),
+            ("s3://b.c", "https://s3.us-east-1.amazonaws.com/b.c/"),
+            ("s3://b?endpoint=http://h:9", "http://h:9/b/"),
+            ("s3://b?endpoint=http://h:9&style=virtual", "http://b.h:9/"),
+        ] {
+            let bucket = Address::parse(text).unwrap().resolve(&Variables::default()).unwrap();
+            assert_eq!(bucket.base_url().as_str(), url);
+        }
     }
 }

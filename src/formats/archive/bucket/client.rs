@@ -1,48 +1,76 @@
 //! S3's requests. They block.
 //!
-//! A signed URL grants access, so no error contains one.
+//! A signed URL grants access, so no error contains one. An upload succeeds only if the server has confirmed the object.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `server` | sends one request, and decides whether a failure is transient |
+//! | `retry` | repeats a request, with the pauses that the server asks for |
+//! | `keys` | the keys from variables or a file |
+//! | `web_identity` | the keys from STS, for a pod's token |
+//! | `xml` | reads the bodies of responses |
 
+mod keys;
+mod retry;
+mod server;
+#[cfg(test)]
+mod tests;
+mod web_identity;
+mod xml;
+
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use std::{fs, io, thread};
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use http::{StatusCode, Uri};
+use http::StatusCode;
 use md5::{Digest, Md5};
-use rustls::{ClientConfig, RootCertStore};
-use rusty_s3::actions::{CreateMultipartUpload, ListObjectsV2};
+use percent_encoding::percent_decode_str;
 use rusty_s3::{Bucket, Credentials, S3Action};
-use urd_base::pem;
-use urd_client::http1::{Agent, Answer, Cause, HttpRequest, Limits, Route, Timeouts};
+use urd_client::http1::{Answer, Cause};
 
-use super::address::{Address, credentials, variable};
+use self::keys::Keys;
+use self::retry::{Failed, Retries};
+use self::server::{Refusal, Server};
+use self::xml::Element;
+use super::address::Address;
+use super::variables::Variables;
 use crate::archive::file::Error;
 
-const ATTEMPTS: u32 = 4;
-/// The longest pause before the first retry of an S3 request. It doubles with each retry; jitter shortens a pause by up to half.
-const BACKOFF: Duration = Duration::from_millis(200);
-/// Time since a request's first attempt, after which it is not retried.
-const RETRY_TIME: Duration = Duration::from_secs(30);
-const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(5), response: RETRY_TIME };
-const LIMITS: Limits = Limits { time: Duration::from_secs(120), response_bytes: 64 << 20 };
 const SIGNATURE_LIFE: Duration = Duration::from_secs(900);
-const PROXY_VARIABLES: [&str; 6] =
-    ["ALL_PROXY", "all_proxy", "HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"];
+/// The error codes of servers that take the bucket's name only as a part of the host.
+const PATH_STYLE_REFUSALS: [&str; 4] = [
+    "SecondLevelDomainForbidden",
+    "PathStyleDomainForbidden",
+    "VirtualHostDomainRequired",
+    "InvalidPathAccess",
+];
 
+/// Clones share the connection, the temporary keys, and the pause that the server has asked for.
 #[derive(Clone)]
 pub(super) struct Client {
     pub(super) address: Address,
     bucket: Bucket,
-    agent: Agent,
+    server: Server,
+    keys: Arc<Keys>,
+    retries: Arc<Retries>,
 }
 
-/// Why one attempt of an S3 request has failed, which decides whether the request is retried.
-enum Failed {
-    /// A transient failure of an S3 request, with its error text. A retry may succeed.
-    ForNow(String),
-    ForGood(io::Error),
+/// An object in a listing.
+struct Listed {
+    /// The key without the archive's prefix.
+    name: String,
+    bytes: u64,
+    tag: Option<String>,
+}
+
+/// One response of a listing.
+struct Page {
+    objects: Vec<Listed>,
+    /// The continuation token. `None` on the last page.
+    next: Option<String>,
 }
 
 /// An S3 request before it is signed.
@@ -76,13 +104,19 @@ impl<'a> Call<'a> {
 
 impl Client {
     pub(super) fn new(address: &Address) -> Result<Self, Error> {
+        Self::with(address, &Variables::of_process())
+    }
+
+    fn with(address: &Address, variables: &Variables) -> Result<Self, Error> {
         let start = || {
-            let bucket = address.resolve()?;
-            let proxy = variable(&PROXY_VARIABLES).unwrap_or_default();
-            let exceptions = variable(&["NO_PROXY", "no_proxy"]).unwrap_or_default();
-            let route = Route::to(bucket.base_url().as_str(), &proxy, &exceptions, tls)?;
-            let agent = Agent::start(route, TIMEOUTS, LIMITS)?;
-            Ok::<_, Cause>(Self { address: address.clone(), bucket, agent })
+            let bucket = address.resolve(variables)?;
+            Ok::<_, Cause>(Self {
+                address: address.clone(),
+                server: Server::at(bucket.base_url().as_str(), variables)?,
+                keys: Arc::new(Keys::of(variables, bucket.region())?),
+                retries: Arc::default(),
+                bucket,
+            })
         };
         start().map_err(io::Error::other).map_err(Error::io("use", &address.object("")))
     }
@@ -93,12 +127,19 @@ impl Client {
 
     /// Lists the names and sizes of the archive's objects, sorted by name. With `after`, lists only the names that sort after it.
     pub(super) fn list(&self, after: Option<&str>) -> Result<Vec<(String, u64)>, Error> {
-        let (call, prefix) = (Call::new("list", "", "GET"), &self.address.prefix);
-        let (mut all, mut token) = (Vec::new(), None::<String>);
+        let objects = self.list_beginning("", after)?;
+        Ok(objects.into_iter().map(|object| (object.name, object.bytes)).collect())
+    }
+
+    /// Lists the objects whose names begin with `beginning`, and have no slash after it.
+    fn list_beginning(&self, beginning: &str, after: Option<&str>) -> Result<Vec<Listed>, Error> {
+        let call = Call::new("list", beginning, "GET");
+        let mut all = Vec::new();
+        let mut token = None::<String>;
         loop {
-            let response = self.send(&call, |keys| {
+            let sign = |keys: &Credentials| {
                 let mut action = self.bucket.list_objects_v2(Some(keys));
-                action.with_prefix(prefix);
+                action.with_prefix(self.key(beginning));
                 action.with_delimiter("/");
                 match (&token, after) {
                     (Some(token), _) => action.with_continuation_token(token),
@@ -106,50 +147,95 @@ impl Client {
                     (None, None) => {}
                 }
                 call.sign(action)
-            })?;
-            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&response.body));
-            let page = page.map_err(|error| self.unexpected(&call, &error))?;
-            all.extend(page.contents.iter().filter_map(|object| {
-                Some((object.key.strip_prefix(prefix)?.to_owned(), object.size.unwrap_or(0)))
-            }));
-            if page.next_continuation_token.is_none() {
+            };
+            let page = self.send(&call, sign, |answer| self.read_page(&answer))?;
+            all.extend(page.objects);
+            if page.next.is_none() {
                 return Ok(all);
             }
-            token = page.next_continuation_token;
+            if page.next == token {
+                return Err(self.unexpected(&call, "the listing repeats a page"));
+            }
+            token = page.next;
         }
+    }
+
+    fn read_page(&self, answer: &Answer) -> Result<Page, String> {
+        let result = Element::parse_as("ListBucketResult", &answer.body)?;
+        let is_encoded = result.value("EncodingType") == Some("url");
+        let mut objects = Vec::new();
+        for object in result.children("Contents") {
+            let key = &object.child("Key").ok_or("an object has no key")?.text;
+            let key = if is_encoded { decode_key(key) } else { key.clone() };
+            let bytes = object.value("Size").unwrap_or("0").parse();
+            let bytes = bytes.or(Err("the size of an object is not a number"))?;
+            if let Some(name) = key.strip_prefix(&self.address.prefix) {
+                let tag = object.value("ETag").map(str::to_owned);
+                objects.push(Listed { name: name.to_owned(), bytes, tag });
+            }
+        }
+        let token = result.value("NextContinuationToken").map(str::to_owned);
+        let next = match result.value("IsTruncated").map(str::to_ascii_lowercase).as_deref() {
+            Some("false" | "0") => None,
+            Some(_) => Some(token.ok_or("the listing is truncated, and has no token to go on")?),
+            None => token,
+        };
+        Ok(Page { objects, next })
+    }
+
+    /// The object `name`, if the bucket has it. It is listed, because members need not have the right to get objects.
+    fn find(&self, name: &str) -> Result<Option<Listed>, Error> {
+        Ok(self.list_beginning(name, None)?.into_iter().find(|object| object.name == name))
     }
 
     /// Downloads a byte range of the object `name`, or less if the object ends earlier. `range` must not be empty.
     pub(super) fn get(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
         let header = Some(("range", format!("bytes={}-{}", range.start, range.end - 1)));
-        let (call, key) = (Call { header, ..Call::new("read", name, "GET") }, self.key(name));
-        let response =
-            self.send(&call, |keys| call.sign(self.bucket.get_object(Some(keys), &key)))?;
+        let call = Call { header, ..Call::new("read", name, "GET") };
+        let key = self.key(name);
+        let sign = |keys: &Credentials| call.sign(self.bucket.get_object(Some(keys), &key));
+        let response = self.send(&call, sign, Ok)?;
         if response.status != StatusCode::PARTIAL_CONTENT && range.start > 0 {
-            return Err(self.unexpected(&call, &"the store ignores ranges"));
+            return Err(self.unexpected(&call, "the store ignores ranges"));
         }
         Ok(response.body)
     }
 
     pub(super) fn put(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
-        let (call, key) = (Call::upload(name, bytes), self.key(name));
-        self.send(&call, |keys| call.sign(self.bucket.put_object(Some(keys), &key))).map(drop)
+        let call = Call::upload(name, bytes);
+        let key = self.key(name);
+        let sign = |keys: &Credentials| call.sign(self.bucket.put_object(Some(keys), &key));
+        let response = self.send(&call, sign, Ok)?;
+        if stored_tag(&response).is_some() {
+            return Ok(());
+        }
+        // A proxy may have dropped the ETag. It may also have responded in place of the server.
+        match self.find(name)? {
+            Some(object) if object.bytes == bytes.len() as u64 => Ok(()),
+            _ => {
+                Err(self
+                    .unexpected(&call, "it does not confirm the object, and the bucket lacks it"))
+            }
+        }
     }
 
     pub(super) fn delete(&self, name: &str) -> Result<(), Error> {
-        let (call, key) = (Call::new("remove", name, "DELETE"), self.key(name));
-        self.send(&call, |keys| call.sign(self.bucket.delete_object(Some(keys), &key))).map(drop)
+        let call = Call::new("remove", name, "DELETE");
+        let key = self.key(name);
+        let sign = |keys: &Credentials| call.sign(self.bucket.delete_object(Some(keys), &key));
+        self.send(&call, sign, |_| Ok(()))
     }
 
     /// Begins a multipart upload, and returns its id.
     pub(super) fn begin_parts(&self, name: &str) -> Result<String, Error> {
-        let (call, key) = (Call::new("upload", name, "POST"), self.key(name));
+        let call = Call::new("upload", name, "POST");
+        let key = self.key(name);
         let sign =
             |keys: &Credentials| call.sign(self.bucket.create_multipart_upload(Some(keys), &key));
-        let response = self.send(&call, sign)?;
-        let parsed =
-            CreateMultipartUpload::parse_response(&String::from_utf8_lossy(&response.body));
-        parsed.map(|it| it.upload_id().to_owned()).map_err(|error| self.unexpected(&call, &error))
+        self.send(&call, sign, |answer| {
+            let result = Element::parse(&answer.body)?;
+            Ok(result.value("UploadId").ok_or("it has no UploadId")?.to_owned())
+        })
     }
 
     /// Uploads one part of the multipart upload `id`, and returns the part's ETag. Parts are numbered from 1.
@@ -159,120 +245,128 @@ impl Client {
         number: u16,
         bytes: &[u8],
     ) -> Result<String, Error> {
-        let (call, key) = (Call::upload(name, bytes), self.key(name));
+        let call = Call::upload(name, bytes);
+        let key = self.key(name);
         let sign =
             |keys: &Credentials| call.sign(self.bucket.upload_part(Some(keys), &key, number, id));
-        let response = self.send(&call, sign)?;
-        let tag = response.header("etag");
-        tag.map(str::to_owned).ok_or_else(|| self.unexpected(&call, &"it has no ETag"))
+        // The completion fails if the server lacks a part with this tag.
+        self.send(&call, sign, |answer| {
+            Ok(answer.header("etag").ok_or("it has no ETag")?.to_owned())
+        })
     }
 
+    /// Completes a multipart upload. S3 sends the status 200 before it begins with that, so only the body has the outcome.
     pub(super) fn finish_parts(
         &self,
         (name, id): (&str, &str),
         tags: &[String],
     ) -> Result<(), Error> {
-        let (key, tags) = (self.key(name), tags.iter().map(String::as_str));
-        let body = self.bucket.complete_multipart_upload(None, &key, id, tags.clone()).body();
+        let key = self.key(name);
+        let parts = || tags.iter().map(String::as_str);
+        let body = self.bucket.complete_multipart_upload(None, &key, id, parts()).body();
         let call = Call { body: body.as_bytes(), ..Call::new("upload", name, "POST") };
         let sign = |keys: &Credentials| {
-            call.sign(self.bucket.complete_multipart_upload(Some(keys), &key, id, tags.clone()))
+            call.sign(self.bucket.complete_multipart_upload(Some(keys), &key, id, parts()))
         };
-        self.send(&call, sign).map(drop)
+        let sent = self.send(&call, sign, |answer| {
+            let result = Element::parse(&answer.body)?;
+            // Some servers call it `CompleteMultipartUploadResponse` or `CompleteMultipartUploadOutput`.
+            if !result.name.starts_with("CompleteMultipartUpload")
+                || result.value("ETag").or(result.value("Key")).is_none()
+            {
+                return Err("it does not confirm the object".to_owned());
+            }
+            Ok(())
+        });
+        // If the response to a successful attempt was lost, the server no longer knows the upload, but it has the object.
+        if sent.is_err() && self.has_joined(name, tags) { Ok(()) } else { sent }
+    }
+
+    /// Whether the bucket lists the object `name` with the ETag that follows from the ETags of its `parts`.
+    fn has_joined(&self, name: &str, parts: &[String]) -> bool {
+        let Some(expected) = joined_tag(parts) else { return false };
+        let listed = self.find(name).ok().flatten().and_then(|object| object.tag);
+        listed.is_some_and(|tag| tag.trim_matches('"').eq_ignore_ascii_case(&expected))
     }
 
     pub(super) fn abort_parts(&self, (name, id): (&str, &str)) -> Result<(), Error> {
-        let (call, key) = (Call::new("abort the upload of", name, "DELETE"), self.key(name));
-        self.send(&call, |keys| call.sign(self.bucket.abort_multipart_upload(Some(keys), &key, id)))
-            .map(drop)
+        let call = Call::new("abort the upload of", name, "DELETE");
+        let key = self.key(name);
+        let sign = |keys: &Credentials| {
+            call.sign(self.bucket.abort_multipart_upload(Some(keys), &key, id))
+        };
+        self.send(&call, sign, |_| Ok(()))
     }
 
-    fn unexpected(&self, call: &Call<'_>, what: &dyn std::fmt::Display) -> Error {
-        let reason = io::Error::other(format!("the response is not one of S3: {what}"));
+    fn unexpected(&self, call: &Call<'_>, what: &str) -> Error {
+        let reason = io::Error::other(self.server.unexpected(what));
         Error::io(call.action, &self.address.object(call.name))(reason)
     }
 
-    fn send(
+    /// Signs and sends a request, and gives a successful response to `read`. An error of `read` counts as transient.
+    fn send<T>(
         &self,
         call: &Call<'_>,
         sign: impl Fn(&Credentials) -> String,
-    ) -> Result<Answer, Error> {
-        let (mut attempt, begun) = (1, Instant::now());
-        let error = loop {
-            let keys = credentials().map_err(|reason| Failed::ForGood(io::Error::other(reason)));
-            match keys.and_then(|keys| self.attempt(call, &sign(&keys))) {
-                Ok(response) => return Ok(response),
-                Err(Failed::ForNow(_)) if attempt < ATTEMPTS && begun.elapsed() < RETRY_TIME => {}
-                Err(Failed::ForNow(reason)) => break io::Error::other(reason),
-                Err(Failed::ForGood(error)) => break error,
-            }
-            thread::sleep((BACKOFF * (1 << attempt)).mul_f64((1.0 + fastrand::f64()) / 4.0));
-            attempt += 1;
-        };
-        Err(Error::io(call.action, &self.address.object(call.name))(error))
-    }
-
-    fn exchange(&self, call: &Call<'_>, url: &str) -> Result<Answer, Cause> {
-        let path = url.parse::<Uri>()?.path_and_query().ok_or("the URL has no path")?.to_string();
-        let mut headers = vec![("user-agent", "urd".to_owned())];
-        headers.extend(call.header.clone());
+        read: impl Fn(Answer) -> Result<T, String>,
+    ) -> Result<T, Error> {
         let body = Bytes::copy_from_slice(call.body);
-        Ok(self.agent.send(HttpRequest { method: call.method, path, headers, body })?)
+        let sent = self.retries.run(|| {
+            let url = sign(&self.keys.get()?);
+            let answer = self.server.send(call.method, &url, call.header.clone(), body.clone())?;
+            // The body of an object is not S3's own, whatever it looks like.
+            let is_object = call.header.as_ref().is_some_and(|header| header.0 == "range");
+            if let Some(refusal) = self.server.refusal(&answer, is_object) {
+                return Err(self.judge(refusal, &answer));
+            }
+            read(answer).map_err(|what| Failed::for_now(self.server.unexpected(&what)))
+        });
+        sent.map_err(Error::io(call.action, &self.address.object(call.name)))
     }
 
-    fn attempt(&self, call: &Call<'_>, url: &str) -> Result<Answer, Failed> {
-        let base = self.bucket.base_url().origin().ascii_serialization();
-        let answer =
-            self.exchange(call, url).map_err(|it| Failed::ForNow(format!("{base}: {it}")))?;
-        let Answer { status, body, .. } = &answer;
-        let status = StatusCode::from_u16(*status).unwrap_or(StatusCode::BAD_GATEWAY);
-        // Look for an error in the body: S3 reports a failed completion of an upload with the status 200.
-        let is_late_error = call.method == "POST" && element(body, "Error").is_some();
-        if status.is_success() && !is_late_error {
-            return Ok(answer);
-        }
-        let code = element(body, "Code").unwrap_or_default();
-        let mut reason = format!(
-            "{base} responds {status}: {code} {}",
-            element(body, "Message").unwrap_or_default()
-        );
+    /// Adds S3's own rules and advice to a refusal.
+    fn judge(&self, mut refusal: Refusal, answer: &Answer) -> Failed {
         if let Some(region) = answer.header("x-amz-bucket-region")
             && region != self.bucket.region()
         {
-            reason += &format!("; the bucket's region is {region}");
+            refusal.reason += &format!("; the bucket's region is {region}");
         }
-        let is_passing = status.is_server_error() || [408, 429].contains(&status.as_u16());
-        Err(match is_passing || is_late_error || code == "RequestTimeout" || code == "BadDigest" {
-            true => Failed::ForNow(reason),
-            false if code == "NoSuchKey" => {
-                Failed::ForGood(io::Error::new(io::ErrorKind::NotFound, reason))
+        match refusal.code.as_str() {
+            "NoSuchKey" => {
+                return Failed::ForGood(io::Error::new(io::ErrorKind::NotFound, refusal.reason));
             }
-            false => Failed::ForGood(io::Error::other(reason)),
-        })
+            "RequestTimeout" | "BadDigest" | "SlowDown" => refusal.is_transient = true,
+            "ExpiredToken" | "InvalidToken" | "TokenRefreshRequired" | "InvalidAccessKeyId" => {
+                refusal.is_transient |= self.keys.discard();
+            }
+            code if PATH_STYLE_REFUSALS.contains(&code) => {
+                refusal.reason += "; add style=virtual to the URL";
+            }
+            _ => {}
+        }
+        refusal.into()
     }
 }
 
-/// The first 300 characters in the first XML element `name` of `body`. `None` if there is no such element.
-fn element(body: &[u8], name: &str) -> Option<String> {
-    let text = String::from_utf8_lossy(body);
-    let (_, rest) = text.split_once(&format!("<{name}>"))?;
-    Some(rest.split_once(&format!("</{name}>"))?.0.chars().take(300).collect())
+/// The ETag with which S3 confirms a stored object. `None` if the response has another form than such a confirmation.
+fn stored_tag(answer: &Answer) -> Option<&str> {
+    if answer.status == StatusCode::ACCEPTED || !answer.body.is_empty() {
+        return None;
+    }
+    answer.header("etag").filter(|tag| !tag.is_empty())
 }
 
-/// TLS that trusts the CAs in `AWS_CA_BUNDLE`, or else the system's.
-fn tls() -> Result<ClientConfig, Cause> {
-    let found = match variable(&["AWS_CA_BUNDLE"]) {
-        None => Vec::from_iter(pem::system_authorities()),
-        Some(path) => {
-            let text =
-                fs::read(&path).map_err(|error| format!("read AWS_CA_BUNDLE {path}: {error}"))?;
-            pem::File::parse(&text).contents(pem::CERTIFICATE)
-        }
-    };
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(found.into_iter().map(Into::into));
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let builder =
-        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    Ok(builder.with_root_certificates(roots).with_no_client_auth())
+/// S3's ETag of an object that was uploaded in parts: the MD5 of the parts' MD5s, and their number. `None` if the ETag of a part
+/// is not an MD5.
+fn joined_tag(parts: &[String]) -> Option<String> {
+    let mut hash = Md5::new();
+    for part in parts {
+        hash.update(u128::from_str_radix(part.trim_matches('"'), 16).ok()?.to_be_bytes());
+    }
+    Some(format!("{:032x}-{}", u128::from_be_bytes(hash.finalize().into()), parts.len()))
+}
+
+/// Decodes a key of a listing with `EncodingType` `url`, in which a space may be a plus.
+fn decode_key(key: &str) -> String {
+    percent_decode_str(&key.replace('+', " ")).decode_utf8_lossy().into_owned()
 }

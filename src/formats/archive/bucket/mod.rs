@@ -5,8 +5,9 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `address` | the URL, and the keys from variables and files |
-//! | `client` | S3's requests, with retries |
+//! | `address` | the URL |
+//! | `variables` | the environment variables |
+//! | `client` | S3's requests. Its folder has the keys, the retries and the XML |
 //! | `listing` | the objects, and reading them |
 //! | `upload` | writes one object, in parts if it is long |
 //! | `backlog` | the entries that the bucket does not have yet |
@@ -21,6 +22,7 @@ mod listing;
 mod settings;
 mod upload;
 mod uploader;
+mod variables;
 
 pub use self::address::Address;
 pub(super) use self::listing::{Listing, PrivateKey, read_identities};

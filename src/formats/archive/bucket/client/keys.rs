@@ -1,0 +1,101 @@
+//! The keys that sign S3's requests. Their sources and the order of those are as in AWS' tools. No metadata service is asked.
+
+use std::fs;
+
+use rusty_s3::Credentials;
+use urd_client::http1::Cause;
+
+use super::super::variables::Variables;
+use super::retry::Failed;
+use super::web_identity::WebIdentity;
+
+pub(super) enum Keys {
+    Variables(Credentials),
+    WebIdentity(Box<WebIdentity>),
+    /// A file of credentials. It is read for each request, so that it can get new keys.
+    File {
+        path: String,
+        profile: String,
+    },
+}
+
+impl Keys {
+    /// The first source that `variables` configure. `region` is the bucket's.
+    pub(super) fn of(variables: &Variables, region: &str) -> Result<Self, Cause> {
+        if let Some(keys) = keys(|name| variables.get(&name.to_ascii_uppercase())) {
+            return Ok(Self::Variables(keys));
+        }
+        if let Some(identity) = WebIdentity::of(variables, region)? {
+            return Ok(Self::WebIdentity(Box::new(identity)));
+        }
+        let at_home = || Some(format!("{}/.aws/credentials", variables.get("HOME")?));
+        let path = variables.get("AWS_SHARED_CREDENTIALS_FILE").map(str::to_owned);
+        let profile = variables.get("AWS_PROFILE").unwrap_or("default").to_owned();
+        Ok(Self::File { path: path.or_else(at_home).unwrap_or_default(), profile })
+    }
+
+    /// The keys for the next request.
+    pub(super) fn get(&self) -> Result<Credentials, Failed> {
+        match self {
+            Self::Variables(keys) => Ok(keys.clone()),
+            Self::WebIdentity(identity) => identity.keys(),
+            Self::File { path, profile } => read_profile(path, profile).map_err(|reason| {
+                Failed::for_good(format!(
+                    "there are no keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_ROLE_ARN and \
+                     AWS_WEB_IDENTITY_TOKEN_FILE, or AWS_SHARED_CREDENTIALS_FILE ({path}: {reason})"
+                ))
+            }),
+        }
+    }
+
+    /// Drops temporary keys that the server has refused. Returns whether the next request gets new ones.
+    pub(super) fn discard(&self) -> bool {
+        let Self::WebIdentity(identity) = self else { return false };
+        identity.discard();
+        true
+    }
+}
+
+fn read_profile(path: &str, profile: &str) -> Result<Credentials, String> {
+    let text = fs::read_to_string(path).map_err(|error| error.to_string())?;
+    keys(|name| setting(&text, profile, name)).ok_or_else(|| format!("no keys in [{profile}]"))
+}
+
+fn keys<'a>(get: impl Fn(&str) -> Option<&'a str>) -> Option<Credentials> {
+    // Trim the AWS credentials, because a secret that was made from a file often ends with a line feed.
+    let get = |name| get(name).map(str::trim);
+    let key = get("aws_access_key_id")?;
+    let secret = get("aws_secret_access_key")?;
+    Some(match get("aws_session_token") {
+        Some(token) => Credentials::new_with_token(key, secret, token),
+        None => Credentials::new(key, secret),
+    })
+}
+
+/// Looks up the value of the key `name` under `[section]` in the text of an INI file.
+fn setting<'a>(text: &'a str, section: &str, name: &str) -> Option<&'a str> {
+    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let is_head = |line: &&str| {
+        line.strip_prefix('[')
+            .and_then(|it| it.split_once(']'))
+            .is_some_and(|it| it.0.trim() == section)
+    };
+    let own =
+        lines.skip_while(|line| !is_head(line)).skip(1).take_while(|line| !line.starts_with('['));
+    let mut pairs = own.filter_map(|line| line.split_once('='));
+    pairs.find(|(key, _)| key.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_has_the_keys_of_each_profile() {
+        let text = "\u{feff}[other]\r\naws_access_key_id=a\r\n; remark\r\n[ default ]\r\nAWS_ACCESS_KEY_ID = b\r\n\
+                    aws_secret_access_key = c= \r\n";
+        let found = keys(|name| setting(text, "default", name)).unwrap();
+        assert_eq!((found.key(), found.secret(), found.token()), ("b", "c=", None));
+        assert!(keys(|name| setting(text, "other", name)).is_none());
+    }
+}

@@ -1,0 +1,152 @@
+//! One HTTP server with AWS' form of errors: S3, or STS.
+
+use std::fs;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chrono::{DateTime, NaiveDateTime, Utc};
+use http::{StatusCode, Uri};
+use urd_base::pem;
+use urd_client::http1::{Agent, Answer, Cause, HttpRequest, Limits, Route, Timeouts};
+use urd_client::tls::web_client;
+
+use super::super::variables::Variables;
+use super::retry::{Failed, RETRY_TIME};
+use super::xml::Element;
+
+const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(5), response: RETRY_TIME };
+const LIMITS: Limits = Limits { time: Duration::from_secs(120), response_bytes: 64 << 20 };
+const PROXY_VARIABLES: [&str; 6] =
+    ["ALL_PROXY", "all_proxy", "HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"];
+/// Most characters that an error quotes of a server's text.
+const QUOTED_CHARS_MAX: usize = 300;
+/// The forms of a date in HTTP (RFC 9110, 5.6.7).
+const DATE_FORMS: [&str; 3] =
+    ["%a, %d %b %Y %H:%M:%S GMT", "%A, %d-%b-%y %H:%M:%S GMT", "%a %b %e %H:%M:%S %Y"];
+
+#[derive(Clone)]
+pub(super) struct Server {
+    /// Scheme, host and port, for error messages.
+    origin: String,
+    agent: Agent,
+}
+
+/// A response that reports an error.
+pub(super) struct Refusal {
+    /// The error code in the body, such as `NoSuchKey`. Empty if there is none.
+    pub(super) code: String,
+    /// The error text, with the server and the status.
+    pub(super) reason: String,
+    pub(super) is_transient: bool,
+    retry_after: Option<Duration>,
+}
+
+impl From<Refusal> for Failed {
+    fn from(Refusal { reason, is_transient, retry_after, .. }: Refusal) -> Self {
+        if is_transient { Self::ForNow { reason, retry_after } } else { Self::for_good(reason) }
+    }
+}
+
+impl Server {
+    /// The server of `url`, with the proxy and the CAs that `variables` name. The first request connects.
+    pub(super) fn at(url: &str, variables: &Variables) -> Result<Self, Cause> {
+        let parsed: Uri = url.parse()?;
+        let scheme = parsed.scheme_str().filter(|scheme| ["http", "https"].contains(scheme));
+        let scheme = scheme.ok_or("the URL must begin with https:// or http://")?;
+        let authority = parsed.authority().ok_or("the URL has no host")?;
+        if authority.as_str().contains('@') {
+            return Err("the URL must not have a user or a password".into());
+        }
+        let proxy = variables.first(&PROXY_VARIABLES).unwrap_or_default();
+        let exceptions = variables.first(&["NO_PROXY", "no_proxy"]).unwrap_or_default();
+        let route =
+            Route::to(url, proxy, exceptions, || Ok(web_client(&authorities(variables)?)?))?;
+        let agent = Agent::start(route, TIMEOUTS, LIMITS)?;
+        Ok(Self { origin: format!("{scheme}://{authority}"), agent })
+    }
+
+    /// Sends a request once. Any response is a success.
+    pub(super) fn send(
+        &self,
+        method: &'static str,
+        url: &str,
+        header: Option<(&'static str, String)>,
+        body: Bytes,
+    ) -> Result<Answer, Failed> {
+        let exchange = || {
+            let url = url.parse::<Uri>()?;
+            let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
+            let path = format!("{}{query}", url.path());
+            let mut headers = vec![("user-agent", "urd".to_owned())];
+            headers.extend(header);
+            Ok::<_, Cause>(self.agent.send(HttpRequest { method, path, headers, body })?)
+        };
+        exchange().map_err(|cause| Failed::for_now(format!("{}: {cause}", self.origin)))
+    }
+
+    /// The error that `answer` reports, if any. S3 may report one in the body of a response with the status 200. With
+    /// `is_object`, such a body is data, and is not examined.
+    pub(super) fn refusal(&self, answer: &Answer, is_object: bool) -> Option<Refusal> {
+        let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY);
+        if status.is_success() && is_object {
+            return None;
+        }
+        let root = Element::parse(&answer.body).unwrap_or_default();
+        if status.is_success() && !["Error", "ErrorResponse"].contains(&root.name.as_str()) {
+            return None;
+        }
+        // STS wraps its error in an `ErrorResponse`.
+        let error = root.child("Error").unwrap_or(&root);
+        let quote = |name| -> String {
+            error.value(name).unwrap_or_default().chars().take(QUOTED_CHARS_MAX).collect()
+        };
+        let code = quote("Code");
+        let reason = format!("{} responds {status}: {code} {}", self.origin, quote("Message"));
+        let retry_after = retry_after(answer);
+        let is_transient = status.is_success()
+            || status.is_server_error()
+            || [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&status)
+            || retry_after.is_some();
+        Some(Refusal { code, reason, is_transient, retry_after })
+    }
+
+    /// The error text for a successful response that lacks what it must have.
+    pub(super) fn unexpected(&self, what: &str) -> String {
+        format!("the response of {} is invalid: {what}", self.origin)
+    }
+}
+
+/// The server's time when it has sent `answer`, or else this machine's. A time in the response is relative to that clock.
+pub(super) fn time_of(answer: &Answer) -> DateTime<Utc> {
+    answer.header("date").and_then(date).unwrap_or_else(Utc::now)
+}
+
+fn date(text: &str) -> Option<DateTime<Utc>> {
+    let parsed = DATE_FORMS.iter().find_map(|form| NaiveDateTime::parse_from_str(text, form).ok());
+    Some(parsed?.and_utc())
+}
+
+/// The pause that the header `Retry-After` asks for, in seconds or as a date.
+fn retry_after(answer: &Answer) -> Option<Duration> {
+    let text = answer.header("retry-after")?;
+    match text.parse() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
+        Err(_) => (date(text)? - time_of(answer)).to_std().ok(),
+    }
+}
+
+/// The certificates in `AWS_CA_BUNDLE`, or else the system's CAs.
+fn authorities(variables: &Variables) -> Result<Vec<Vec<u8>>, String> {
+    let Some(path) = variables.get("AWS_CA_BUNDLE") else {
+        return Ok(Vec::from_iter(pem::system_authorities()));
+    };
+    let text = fs::read(path).map_err(|error| format!("read AWS_CA_BUNDLE {path}: {error}"))?;
+    // OpenSSL also reads the labels `X509 CERTIFICATE` and `TRUSTED CERTIFICATE`, and a file with a byte order mark.
+    let blocks = pem::File::parse(text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text)).blocks;
+    let certificates = blocks.into_iter().filter(|block| block.label.ends_with(pem::CERTIFICATE));
+    let found: Vec<_> = certificates.map(|block| block.contents).collect();
+    if found.is_empty() {
+        return Err(format!("AWS_CA_BUNDLE {path} has no certificate: it must be a PEM file"));
+    }
+    Ok(found)
+}

@@ -1,0 +1,157 @@
+//! Temporary keys from STS' `AssumeRoleWithWebIdentity`, for the token that Kubernetes gives a pod.
+//!
+//! The keys are renewed when half of their life has passed. If that fails, they stay in use until they expire.
+
+use std::fs;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use chrono::DateTime;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use rusty_s3::Credentials;
+use urd_client::http1::{Answer, Cause};
+
+use super::super::address::endpoint_of_aws;
+use super::super::variables::Variables;
+use super::retry::Failed;
+use super::server::{Server, time_of};
+use super::xml::Element;
+
+/// The longest life of STS' keys. Keys that claim a longer one are renewed as if they had this one.
+const LIFE_MAX: Duration = Duration::from_secs(12 * 3600);
+/// The error codes of STS after which a retry may succeed, although the status is 400.
+const TRANSIENT: [&str; 3] = ["IDPCommunicationError", "InvalidIdentityToken", "Throttling"];
+/// So many characters of a token are enough to recognize it in a server's error text.
+const TOKEN_MARK_CHARS: usize = 16;
+
+pub(super) struct WebIdentity {
+    role: String,
+    session_name: String,
+    /// The file is read for each renewal, because Kubernetes replaces the token.
+    token_file: String,
+    url: String,
+    server: Server,
+    session: Mutex<Option<Session>>,
+}
+
+struct Session {
+    keys: Credentials,
+    renew_at: Instant,
+    expires_at: Instant,
+}
+
+impl WebIdentity {
+    /// `None` unless `variables` name a role and a token's file.
+    pub(super) fn of(variables: &Variables, region: &str) -> Result<Option<Self>, Cause> {
+        let Some(role) = variables.get("AWS_ROLE_ARN") else { return Ok(None) };
+        let Some(token_file) = variables.get("AWS_WEB_IDENTITY_TOKEN_FILE") else {
+            return Ok(None);
+        };
+        let given = variables.first(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"]);
+        let url = given.map_or_else(|| endpoint_of_aws("sts", region), str::to_owned);
+        let server = Server::at(&url, variables)
+            .map_err(|cause| format!("the endpoint of STS (AWS_ENDPOINT_URL_STS): {cause}"))?;
+        Ok(Some(Self {
+            role: role.trim().to_owned(),
+            session_name: variables.get("AWS_ROLE_SESSION_NAME").unwrap_or("urd").to_owned(),
+            token_file: token_file.to_owned(),
+            url,
+            server,
+            session: Mutex::default(),
+        }))
+    }
+
+    /// Keys that have not expired. Blocks while it renews them.
+    pub(super) fn keys(&self) -> Result<Credentials, Failed> {
+        let mut current = self.lock();
+        if let Some(session) = &*current
+            && Instant::now() < session.renew_at
+        {
+            return Ok(session.keys.clone());
+        }
+        let failed = match self.assume_role() {
+            Ok(session) => return Ok(current.insert(session).keys.clone()),
+            Err(failed) => failed,
+        };
+        let now = Instant::now();
+        let Some(session) = current.as_mut().filter(|session| now < session.expires_at) else {
+            return Err(failed);
+        };
+        let rest = session.expires_at - now;
+        session.renew_at = now + rest / 8;
+        let error = match failed {
+            Failed::ForNow { reason, .. } => reason,
+            Failed::ForGood(error) => error.to_string(),
+        };
+        tracing::warn!(
+            error,
+            seconds_left = rest.as_secs(),
+            "cannot renew the keys for the bucket"
+        );
+        Ok(session.keys.clone())
+    }
+
+    pub(super) fn discard(&self) {
+        *self.lock() = None;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Session>> {
+        self.session.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn assume_role(&self) -> Result<Session, Failed> {
+        let token = self.read_token()?;
+        let fields = [
+            ("RoleArn", &self.role),
+            ("RoleSessionName", &self.session_name),
+            ("WebIdentityToken", &token),
+        ];
+        let mut form = "Action=AssumeRoleWithWebIdentity&Version=2011-06-15".to_owned();
+        for (name, value) in fields {
+            form += &format!("&{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC));
+        }
+        let header = ("content-type", "application/x-www-form-urlencoded".to_owned());
+        let asked_at = Instant::now();
+        let answer = self.server.send("POST", &self.url, Some(header), form.into())?;
+        if let Some(mut refusal) = self.server.refusal(&answer, false) {
+            let reason = before_token(&refusal.reason, &token);
+            refusal.reason = format!("assume the role {}: {reason}", self.role);
+            refusal.is_transient |= TRANSIENT.contains(&refusal.code.as_str());
+            return Err(refusal.into());
+        }
+        read_session(&answer, asked_at)
+            .map_err(|what| Failed::for_now(self.server.unexpected(&what)))
+    }
+
+    fn read_token(&self) -> Result<String, Failed> {
+        let reason = match fs::read_to_string(&self.token_file) {
+            Ok(text) if text.trim().is_empty() => "it is empty".to_owned(),
+            Ok(text) => return Ok(text.trim().to_owned()),
+            Err(error) => error.to_string(),
+        };
+        let path = &self.token_file;
+        Err(Failed::for_good(format!("read AWS_WEB_IDENTITY_TOKEN_FILE {path}: {reason}")))
+    }
+}
+
+/// The part of a server's error text before it quotes the token, which must not be logged.
+fn before_token<'a>(text: &'a str, token: &str) -> &'a str {
+    let mark: String = token.chars().take(TOKEN_MARK_CHARS).collect();
+    text.split_once(&mark).map_or(text, |(before, _)| before)
+}
+
+fn read_session(answer: &Answer, asked_at: Instant) -> Result<Session, String> {
+    let response = Element::parse(&answer.body)?;
+    let result = response.child("AssumeRoleWithWebIdentityResult");
+    let credentials = result.and_then(|it| it.child("Credentials")).ok_or("it has no keys")?;
+    let value = |name| credentials.value(name).ok_or_else(|| format!("it has no {name}"));
+    let keys = Credentials::new_with_token(
+        value("AccessKeyId")?,
+        value("SecretAccessKey")?,
+        value("SessionToken")?,
+    );
+    let expiration = DateTime::parse_from_rfc3339(value("Expiration")?);
+    let expiration = expiration.or(Err("its Expiration is not a time"))?.to_utc();
+    let life = (expiration - time_of(answer)).to_std().unwrap_or_default().min(LIFE_MAX);
+    Ok(Session { keys, renew_at: asked_at + life / 2, expires_at: asked_at + life })
+}
