@@ -21,12 +21,21 @@ pub(super) struct Conf {
     /// How often a failing query is sent to each name server.
     pub(super) attempts: usize,
     pub(super) is_tcp_only: bool,
+    /// Whether queries begin at any of the name servers, to spread the load. Otherwise they begin at the first.
+    pub(super) rotates: bool,
 }
 
 impl Default for Conf {
     fn default() -> Conf {
-        let (servers, search, timeout) = (Vec::new(), Vec::new(), Duration::from_secs(5));
-        Conf { servers, search, ndots: 1, timeout, attempts: 2, is_tcp_only: false }
+        Conf {
+            servers: Vec::new(),
+            search: Vec::new(),
+            ndots: 1,
+            timeout: Duration::from_secs(5),
+            attempts: 2,
+            is_tcp_only: false,
+            rotates: false,
+        }
     }
 }
 
@@ -89,7 +98,8 @@ fn set(conf: &mut Conf, word: &str) {
             conf.timeout = Duration::from_secs(seconds.clamp(1, 30) as u64);
         }
         ("attempts", Ok(attempts)) => conf.attempts = attempts.clamp(1, 5),
-        ("use-vc", _) => conf.is_tcp_only = true,
+        ("use-vc" | "usevc" | "tcp", _) => conf.is_tcp_only = true,
+        ("rotate", _) => conf.rotates = true,
         _ => {}
     }
 }
@@ -110,12 +120,13 @@ mod tests {
     fn what_is_not_understood_is_skipped() {
         let text = "  # indented\r\nlookup file bind\nnameserver\nnameserver ns.test\nnameserver 10.0.0.1 # first\n\
                     \tnameserver ::1;second\nnameserver fe80::1%1\nnameserver 10.0.0.4\ndomain old.test\n\
-                    search a.test b..test ü.test c.test. # d.test\noptions ndots:x inet6 ndots:99 timeout:0 attempts:3 use-vc";
+                    search a.test b..test ü.test c.test. # d.test\noptions ndots:x inet6 ndots:99 timeout:0 attempts:3 use-vc rotate";
         let conf = parse(text, "host.own.test");
         assert_eq!(servers(&conf), ["10.0.0.1:53", "[::1]:53", "[fe80::1%1]:53"]);
         assert_eq!(search(&conf), ["a.test", "c.test"]);
         let Conf { ndots, timeout, attempts, is_tcp_only, .. } = conf;
         assert_eq!((ndots, timeout.as_secs(), attempts, is_tcp_only), (15, 1, 3, true));
+        assert!(conf.rotates);
     }
 
     #[test]

@@ -1,20 +1,18 @@
 //! Sends a DNS query to the name servers: by UDP, and again by TCP if the response is truncated.
+//!
+//! The servers are asked one after the other, as resolv.conf(5) describes. They may know different domains, so a later one
+//! counts only if the earlier ones have failed.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::time::Duration;
 
 use simple_dns::rdata::OPT;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::conf::Conf;
-
-/// How long a name server has for its response before the next one is queried, too.
-const HEAD_START: Duration = Duration::from_millis(300);
 
 /// The largest UDP response that queries allow (EDNS). It passes any IPv6 path without fragmentation.
 const UDP_BYTES_MAX: u16 = 1232;
@@ -30,48 +28,59 @@ pub(super) enum Failure {
     Malformed(#[from] simple_dns::SimpleDnsError),
     #[error("the name server answered {}", mnemonic(*.0))]
     Refused(RCODE),
+    #[error("the name server offers no recursion, and has no authority for this name")]
+    NoRecursion,
 }
 
 /// Queries the SRV records of `name`. Returns the first DNS response that has them or says that there are none.
 pub(super) async fn query(conf: &Conf, name: &Name<'static>) -> Result<Vec<u8>, Failure> {
     let mut failure = Failure::TimedOut;
+    let mut servers = conf.servers.clone();
+    if conf.rotates && !servers.is_empty() {
+        // Begin at random, as glibc does: most processes send only a few queries.
+        servers.rotate_left(fastrand::usize(..conf.servers.len()));
+    }
     for _ in 0..conf.attempts {
-        let mut queries = JoinSet::new();
-        for (position, &server) in (0..).zip(&conf.servers) {
-            let (query, limit) = (query_one(server, name.clone(), conf.is_tcp_only), conf.timeout);
-            queries.spawn(async move {
-                sleep(HEAD_START * position).await;
-                timeout(limit, query).await
-            });
-        }
-        while let Some(ended) = queries.join_next().await {
-            match ended.map_err(io::Error::from)? {
-                Ok(Ok(response)) => return Ok(response),
-                Ok(Err(reason)) => failure = reason,
-                Err(_timed_out) => {}
+        for &server in &servers {
+            match query_one(conf, server, name.clone()).await {
+                Ok(response) => return Ok(response),
+                Err(Failure::TimedOut) => {}
+                Err(reason) => failure = reason,
             }
         }
     }
     Err(failure)
 }
 
-async fn query_one(
-    server: SocketAddr,
-    name: Name<'_>,
-    is_tcp_only: bool,
-) -> Result<Vec<u8>, Failure> {
+async fn query_one(conf: &Conf, server: SocketAddr, name: Name<'_>) -> Result<Vec<u8>, Failure> {
     let mut query = Packet::new_query(urd_base::random::unpredictable()? as u16);
     query.set_flags(PacketFlag::RECURSION_DESIRED);
     query.questions.push(Question::new(name, TYPE::SRV.into(), CLASS::IN.into(), false));
     *query.opt_mut() =
         Some(OPT { opt_codes: Vec::new(), udp_packet_size: UDP_BYTES_MAX, version: 0 });
-    let datagram = if is_tcp_only { None } else { by_udp(server, &query).await? };
+    let datagram = match conf.is_tcp_only {
+        true => None,
+        false => {
+            timeout(conf.timeout, by_udp(server, &query)).await.or(Err(Failure::TimedOut))??
+        }
+    };
     let response = match datagram {
         Some(response) => response,
-        None => by_tcp(server, &query).await?,
+        None => {
+            timeout(conf.timeout, by_tcp(server, &query)).await.or(Err(Failure::TimedOut))??
+        }
     };
-    match header_buffer::rcode(&response)? {
-        RCODE::NoError | RCODE::NameError => Ok(response),
+    check(&Packet::parse(&response)?)?;
+    Ok(response)
+}
+
+/// Fails unless `response` has the records, or comes from a server that can know that there are none.
+fn check(response: &Packet<'_>) -> Result<(), Failure> {
+    let can_know = response.has_flags(PacketFlag::AUTHORITATIVE_ANSWER)
+        || response.has_flags(PacketFlag::RECURSION_AVAILABLE);
+    match response.rcode() {
+        RCODE::NoError if response.answers.is_empty() && !can_know => Err(Failure::NoRecursion),
+        RCODE::NoError | RCODE::NameError => Ok(()),
         code => Err(Failure::Refused(code)),
     }
 }
@@ -133,6 +142,9 @@ fn mnemonic(code: RCODE) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+    use std::time::Duration;
+
     use tokio::net::TcpListener;
 
     use super::*;
@@ -149,7 +161,7 @@ mod tests {
         tokio::spawn(async move {
             let mut query = [0; 512];
             while let Ok((bytes, client)) = udp.recv_from(&mut query).await {
-                for datagram in respond(flipped(&query[..bytes], 2, 0x80)) {
+                for datagram in respond(answered(&query[..bytes])) {
                     udp.send_to(&datagram, client).await.unwrap();
                 }
             }
@@ -159,9 +171,14 @@ mod tests {
             let mut query = vec![0; stream.read_u16().await.unwrap().into()];
             stream.read_exact(&mut query).await.unwrap();
             stream.write_u16(query.len() as u16).await.unwrap();
-            stream.write_all(&flipped(&query, 2, 0x80)).await.unwrap();
+            stream.write_all(&answered(&query)).await.unwrap();
         });
         address
+    }
+
+    /// The response of a recursive server that has no records.
+    fn answered(query: &[u8]) -> Vec<u8> {
+        flipped(&flipped(query, 2, 0x80), 3, 0x80)
     }
 
     fn flipped(message: &[u8], at: usize, bits: u8) -> Vec<u8> {
@@ -186,10 +203,48 @@ mod tests {
         let silent = server(|_| Vec::new()).await;
         let failing = server(|response| vec![flipped(&response, 3, 2)]).await;
         let working = server(|response| vec![response]).await;
-        assert_eq!(outcome(conf(&[silent, failing, working])).await, "a.test");
+        let patient = Conf { timeout: Duration::from_secs(1), ..conf(&[silent, failing, working]) };
+        assert_eq!(outcome(patient).await, "a.test");
         assert_eq!(outcome(conf(&[failing])).await, "the name server answered SERVFAIL");
         let brief = Conf { timeout: Duration::from_millis(10), ..conf(&[silent]) };
         assert_eq!(outcome(brief).await, Failure::TimedOut.to_string());
+    }
+
+    async fn code(conf: &Conf) -> RCODE {
+        let response = query(conf, &Name::new("a.test").unwrap()).await.unwrap();
+        header_buffer::rcode(&response).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_later_server_counts_only_after_the_timeout_of_the_first() {
+        let silent = server(|_| Vec::new()).await;
+        let denying = server(|response| vec![flipped(&response, 3, 3)]).await;
+        let conf = conf(&[silent, denying]);
+        assert!(timeout(Duration::from_secs(1), code(&conf)).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_server_without_recursion_is_skipped_unless_it_has_authority() {
+        let lame = server(|response| vec![flipped(&response, 3, 0x80)]).await;
+        let authority = server(|response| vec![flipped(&flipped(&response, 3, 0x80), 2, 4)]).await;
+        let denying = server(|response| vec![flipped(&response, 3, 3)]).await;
+        assert_eq!(code(&conf(&[lame, denying])).await, RCODE::NameError);
+        assert_eq!(code(&conf(&[authority, denying])).await, RCODE::NoError);
+        assert_eq!(outcome(conf(&[lame])).await, Failure::NoRecursion.to_string());
+    }
+
+    #[tokio::test]
+    async fn with_rotate_each_server_is_sometimes_the_first() {
+        let working = server(|response| vec![response]).await;
+        let denying = server(|response| vec![flipped(&response, 3, 3)]).await;
+        for (rotates, servers_asked) in [(false, 1), (true, 2)] {
+            let conf = Conf { rotates, ..conf(&[working, denying]) };
+            let mut codes = BTreeSet::new();
+            for _ in 0..64 {
+                codes.insert(mnemonic(code(&conf).await));
+            }
+            assert_eq!(codes.len(), servers_asked);
+        }
     }
 
     #[tokio::test]
