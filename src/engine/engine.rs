@@ -221,7 +221,8 @@ impl Engine {
         let (unwritten_bytes, leaving_bytes) = (plan.unwritten_bytes, plan.leaving_bytes);
         let (bytes_in_use, obsolete_bytes) = (data.bytes_in_use(), plan.obsolete_bytes());
         Statistics {
-            bytes: bytes_in_use
+            bytes: data
+                .stored_bytes()
                 .max(plan.file_bytes + obsolete_bytes + unwritten_bytes + leaving_bytes),
             bytes_in_use,
             records: data.history.kept + data.tables.live,

@@ -20,7 +20,7 @@ pub(crate) const RECORD_BYTES: u64 = 12;
 pub struct Statistics {
     /// Total size of the engine's files and of its data in memory. At least `bytes_in_use`.
     pub bytes: u64,
-    /// Bytes of the changes that no compaction has marked as dead, plus those of unversioned records such as leases and users.
+    /// The size that the quota counts: see [`Reader::bytes_in_use`].
     pub bytes_in_use: u64,
     /// The number of changes and table records that `bytes_in_use` counts.
     pub records: u64,
@@ -165,7 +165,16 @@ impl Reader {
     }
 
     /// Bytes of the changes that no compaction has marked as dead, plus those of unversioned records such as leases and users.
+    ///
+    /// Each key counts once, as in etcd's file, so that data which fit etcd's quota fit this one. So the index does not count.
+    /// The tables repeat the keys that have a lease. That share is not recorded, so the tables count only as far as they
+    /// exceed the size of all keys.
     pub fn bytes_in_use(&self) -> u64 {
+        self.history.record_bytes + self.table_bytes.saturating_sub(self.history.key_bytes())
+    }
+
+    /// About the size of the files without any garbage. Unlike [`Reader::bytes_in_use`], it counts each copy of a key.
+    pub(crate) fn stored_bytes(&self) -> u64 {
         self.history.kept_bytes + self.table_bytes
     }
 }

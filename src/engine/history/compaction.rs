@@ -30,6 +30,8 @@ pub(crate) struct Compacted {
     marks: Vec<Option<Marks>>,
     pub(crate) changes: u64,
     cost: u64,
+    /// The part of `cost` that is in the history.
+    record_bytes: u64,
     compacted_before: u64,
 }
 
@@ -45,7 +47,8 @@ impl Compaction {
         let history = &self.history;
         let target = self.end()?;
         let marks = vec![None; history.sealed.len()];
-        let mut compacted = Compacted { marks, changes: 0, cost: 0, compacted_before: target + 1 };
+        let mut compacted =
+            Compacted { marks, changes: 0, cost: 0, record_bytes: 0, compacted_before: target + 1 };
         let (first, mut begin) =
             history.locate(ChangeId::first_of(history.compacted_before.saturating_sub(1)))?;
         let mut replaced = Vec::new();
@@ -134,6 +137,7 @@ impl Compacted {
         marks.bytes += (bytes + SLOT_BYTES) as u64;
         self.changes += 1;
         self.cost += cost(bytes, key_bytes);
+        self.record_bytes += (bytes + SLOT_BYTES) as u64;
         Ok(())
     }
 
@@ -147,6 +151,7 @@ impl Compacted {
         }
         history.kept -= self.changes;
         history.kept_bytes -= self.cost;
+        history.record_bytes -= self.record_bytes;
         history.compacted_before = self.compacted_before;
         parts.extract_if(.., |part| part.kept() == 0).collect()
     }

@@ -13,6 +13,7 @@ pub(crate) use self::compaction::{Compacted, Compaction};
 pub use self::replaced::Replaced;
 pub(crate) use self::rewrite::{Rewrite, worth_rewriting};
 pub use self::segment::Change;
+use self::segment::{ENTRY_BYTES, FOOTER_BYTES};
 use self::segment::{Pending, SPAN_MAX};
 pub(crate) use self::segment::{Records, SLOT_BYTES, Segment, cost};
 use crate::blob::{Blob, Checked};
@@ -81,6 +82,8 @@ pub(crate) struct History {
     /// The number of records that no compaction has removed. `kept_bytes` is their size in the history and the index.
     pub(crate) kept: u64,
     pub(crate) kept_bytes: u64,
+    /// The size of those records in the history alone, with their slots.
+    pub(crate) record_bytes: u64,
     /// One more than the revision up to which the history is compacted. 0 before the first compaction.
     pub(crate) compacted_before: u64,
 }
@@ -88,7 +91,15 @@ pub(crate) struct History {
 impl History {
     pub(crate) fn of(parts: Vec<Part>, kept_bytes: u64, compacted_before: u64) -> Self {
         let kept = parts.iter().map(Part::kept).sum();
-        Self { sealed: Arc::new(parts), kept, kept_bytes, compacted_before, ..Self::default() }
+        let records = |part: &Part| part.live_bytes().saturating_sub(FOOTER_BYTES as u64);
+        let record_bytes = parts.iter().map(records).sum();
+        let sealed = Arc::new(parts);
+        Self { sealed, kept, kept_bytes, record_bytes, compacted_before, ..Self::default() }
+    }
+
+    /// The lengths of the keys of all records that no compaction has removed.
+    pub(crate) fn key_bytes(&self) -> u64 {
+        self.kept_bytes.saturating_sub(self.record_bytes + self.kept * ENTRY_BYTES)
     }
 
     /// A copy of the history for readers, which shares the segments' memory. Call [`History::seal`] first.
@@ -134,6 +145,7 @@ impl History {
         let bytes = self.pending.push(change);
         self.kept += 1;
         self.kept_bytes += cost(bytes, change.key.len());
+        self.record_bytes += (bytes + SLOT_BYTES) as u64;
         (bytes + SLOT_BYTES) as u64
     }
 

@@ -11,11 +11,11 @@ use crate::numbers::{Input, put_numbers, put_varint};
 /// Size of a slot in a segment's table of records: the revision relative to the segment's first, the change's `sub`, and the
 /// record's end offset.
 pub(crate) const SLOT_BYTES: usize = 12;
-const FOOTER_BYTES: usize = 16;
+pub(super) const FOOTER_BYTES: usize = 16;
 /// Limit of a segment's last revision minus its first: revisions are stored as 32-bit offsets from the first.
 pub(crate) const SPAN_MAX: u64 = u32::MAX as u64;
 /// Approximate size of an index entry without its key.
-const ENTRY_BYTES: u64 = 20;
+pub(super) const ENTRY_BYTES: u64 = 20;
 
 const IS_LIVE: u64 = 1;
 const HAS_PREVIOUS: u64 = 2;

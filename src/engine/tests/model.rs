@@ -234,7 +234,14 @@ fn run(seed: u64) {
     let sizes = engine.statistics();
     assert!(!engine.is_defragmenting() && engine.compacted() == model.compacted);
     assert_eq!((sizes.obsolete_bytes, disk.names().len() as u64), (0, sizes.files + 1));
-    assert!(sizes.bytes <= sizes.bytes_in_use * 11 / 10 + 4096 * sizes.files, "{sizes:?}");
+    assert!(
+        sizes.bytes <= engine.publish().stored_bytes() * 11 / 10 + 4096 * sizes.files,
+        "{sizes:?}"
+    );
+    // A start computes the size of the records from the segments. It must find what the writes and compactions have counted.
+    let view = engine.publish();
+    let opened = crate::history::History::of(view.history.parts().cloned().collect(), 0, 0);
+    assert_eq!(opened.record_bytes, view.history.record_bytes);
     model.compare(&engine, random, keys);
     engine.publish().check().unwrap();
 }
