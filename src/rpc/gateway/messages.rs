@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::lenient;
+use super::{duplicates, lenient};
 use crate::rpc::Method;
 use crate::rpc::body::check_json_values;
 
@@ -39,9 +39,7 @@ pub(super) fn read_again(
     error: serde_json::Error,
 ) -> Result<Vec<u8>, serde_json::Error> {
     // Do not retry JSON with a duplicate field: the fallback parser, `prost-reflect`, would accept it and use the last value.
-    if error.to_string().starts_with("duplicate field") {
-        return Err(error);
-    }
+    duplicates::check(&message, json, error)?;
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let parse = |json: &[u8]| {
         let mut parser = serde_json::Deserializer::from_slice(json);

@@ -14,6 +14,7 @@
 //! error.
 
 mod connection;
+mod duplicates;
 mod errors;
 mod exchange;
 mod json;
