@@ -8,6 +8,7 @@
 //! | [`url`], [`values`], [`go`], [`rfc3339`] | text as etcd and Go parse and print it |
 //! | [`source`], [`tls`] | the settings of a client and of TLS, as flags give them |
 //! | [`command_line`], [`manual`], [`ownership`] | cobra's command lines, manual pages, hints for "permission denied" |
+//! | [`output`] | standard output and standard error, with a reader that may close its pipe |
 //! | [`pem`] | the blocks of PEM files, and the system's trusted CAs |
 //! | [`thread`], [`queue`] | threads with names, and the bounded queue for a thread that writes |
 //! | [`durations`], [`traffic`], [`random`], [`scripts`] | histograms, peers' counters, random numbers, the scripts of tests |
@@ -30,6 +31,7 @@ pub mod identity;
 pub mod ids;
 pub mod limits;
 pub mod manual;
+pub mod output;
 pub mod ownership;
 pub mod pem;
 pub mod queue;

@@ -4,7 +4,7 @@
 
 use std::ffi::OsString;
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -13,6 +13,7 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 
 use crate::command_line::is_called;
+use crate::output;
 
 /// The commands for manual pages and completion scripts.
 #[derive(Debug, Subcommand)]
@@ -44,7 +45,7 @@ impl ManualCommand {
         match self.write(program) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
-                eprintln!("{name}: {error}");
+                output::complain(format_args!("{name}: {error}"));
                 ExitCode::FAILURE
             }
         }
@@ -57,7 +58,7 @@ impl ManualCommand {
                 let of_etcd = own.replace("urd", "etcd");
                 let name = if is_called(&of_etcd) { of_etcd } else { own.to_owned() };
                 clap_complete::generate(*shell, &mut program, name, &mut script);
-                io::stdout().write_all(&script)
+                output::print(script)
             }
             ManualCommand::Manual { directory } => {
                 let mut program = program.disable_help_subcommand(true);

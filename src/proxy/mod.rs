@@ -102,6 +102,6 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
 }
 
 fn failed(error: &dyn fmt::Display) -> ExitCode {
-    eprintln!("urd: {error}");
+    urd_base::output::complain(format_args!("urd: {error}"));
     ExitCode::FAILURE
 }

@@ -11,6 +11,9 @@
 //!
 //! The load generator shares the cores with the servers. Its CPU time is printed, to show whether it limits the result.
 
+#[macro_use]
+extern crate urd_tools;
+
 use clap::{Parser, ValueEnum};
 use serde::Serialize;
 use std::collections::BTreeMap;

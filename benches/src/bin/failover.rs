@@ -8,6 +8,9 @@
 //! With `--by removal` the leader is removed from the cluster instead, each time from a new one. The result is then the
 //! longest time without an acknowledgement after the removal.
 
+#[macro_use]
+extern crate urd_tools;
+
 use clap::{Parser, ValueEnum};
 use std::io;
 use std::path::{Path, PathBuf};

@@ -3,6 +3,9 @@
 //! Each round starts a new server of both, and loads them in turn for short slices. So a slow moment of the
 //! machine affects both, and no single process decides. `urd_benches::judge` has the rule, and `--help` states it.
 
+#[macro_use]
+extern crate urd_tools;
+
 use clap::Parser;
 use std::collections::BTreeMap;
 use std::fs;

@@ -3,6 +3,9 @@
 //! Each server first gets all keys. Each minute then begins with a compaction that keeps the minute before. At the end the server
 //! is killed under load, and started again.
 
+#[macro_use]
+extern crate urd_tools;
+
 use clap::Parser;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -137,8 +137,7 @@ fn hash_kv(cli: &Cli, endpoint: &Endpoint) -> Result<(), String> {
 }
 
 fn print(text: &str) -> Result<(), String> {
-    let written = io::stdout().write_all(text.as_bytes());
-    written.map_err(|error| format!("cannot write the report: {error}"))
+    urd_tools::output::print(text).map_err(|error| format!("cannot write the report: {error}"))
 }
 
 fn complain(text: &str) {

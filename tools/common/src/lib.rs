@@ -19,6 +19,7 @@ pub mod keys;
 pub mod login;
 pub mod member;
 pub mod members;
+pub mod output;
 pub mod ports;
 pub mod process;
 pub mod progress;

@@ -69,7 +69,7 @@ enum Command {
 
 fn main() -> ExitCode {
     let cli = urd_tools::flags::parse::<Cli>();
-    match run(&cli, &mut io::stdout().lock()) {
+    match run(&cli, &mut urd_tools::output::UntilClosed(io::stdout().lock())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             // A failed write to stderr is ignored: the exit code still reports the failure.

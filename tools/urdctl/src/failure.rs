@@ -10,6 +10,8 @@ pub(crate) struct Failure {
     code: u8,
     /// The error message. `None` if the command has already printed its error, and only the exit code is needed.
     text: Option<String>,
+    /// Whether the same command may succeed later, without a change by the user.
+    is_transient: bool,
 }
 
 impl Failure {
@@ -42,11 +44,11 @@ impl Failure {
 
     /// A failure with only an exit code, for an error that is printed already.
     pub(crate) fn silent(code: u8) -> Failure {
-        Failure { code, text: None }
+        Failure { code, text: None, is_transient: false }
     }
 
     pub(crate) fn with_code(code: u8, text: impl Display) -> Failure {
-        Failure { code, text: Some(text.to_string()) }
+        Failure { code, text: Some(text.to_string()), is_transient: false }
     }
 
     /// Changes the error's text to `what (text)`, where `what` names the failed step.
@@ -57,6 +59,15 @@ impl Failure {
     /// Changes the exit code.
     pub(crate) fn code(self, code: u8) -> Failure {
         Failure { code, ..self }
+    }
+
+    /// Marks an error that may pass by itself, such as a timeout or an election.
+    pub(crate) fn transient(self) -> Failure {
+        Failure { is_transient: true, ..self }
+    }
+
+    pub(crate) fn is_transient(&self) -> bool {
+        self.is_transient
     }
 
     pub(crate) fn text(&self) -> Option<&str> {

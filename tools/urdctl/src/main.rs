@@ -13,6 +13,9 @@
 //!
 //! `urdutl` has the commands for a member's files.
 
+#[macro_use]
+extern crate urd_tools;
+
 mod discovery;
 mod failure;
 mod go;

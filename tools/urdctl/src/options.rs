@@ -111,10 +111,7 @@ pub(crate) fn parse_failure(error: &clap::Error, code: u8) -> Result<(), Failure
     match error.kind() {
         ErrorKind::DisplayHelp
         | ErrorKind::DisplayVersion
-        | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            print!("{text}");
-            Ok(())
-        }
+        | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => crate::output::report(text),
         _ => {
             let text = text.strip_prefix("error: ").unwrap_or(&text);
             Err(Failure::with_code(code, text.trim_end()))

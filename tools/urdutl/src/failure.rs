@@ -24,6 +24,8 @@ pub(crate) enum Failure {
     Arguments(String),
     /// The command does not support the format that `--write-out` names.
     Format(String),
+    /// The reader of standard output has closed the pipe, as `head` does. This has no message.
+    Closed,
 }
 
 impl Failure {
@@ -38,6 +40,7 @@ impl Failure {
     pub(crate) fn lines(&self) -> &[String] {
         match self {
             Failure::Damaged(lines) => lines,
+            Failure::Closed => &[],
             Failure::Unusable(line)
             | Failure::InUse(line)
             | Failure::Arguments(line)
@@ -49,7 +52,7 @@ impl Failure {
         ExitCode::from(match self {
             Failure::Damaged(_) => 1,
             _ if !is_etcdutl() => 2,
-            Failure::Unusable(_) | Failure::InUse(_) => 1,
+            Failure::Unusable(_) | Failure::InUse(_) | Failure::Closed => 1,
             Failure::Format(_) => 4,
             Failure::Arguments(_) => 128,
         })
@@ -59,6 +62,9 @@ impl Failure {
 impl From<io::Error> for Failure {
     /// Converts an error of writing to standard output. Other I/O errors need a context, such as a path.
     fn from(error: io::Error) -> Failure {
+        if urd_base::output::is_closed(&error) {
+            return Failure::Closed;
+        }
         Failure::Unusable(format!("cannot write the result: {error}"))
     }
 }

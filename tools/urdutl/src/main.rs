@@ -41,6 +41,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use failure::{Failure, complain, is_etcdutl};
 use output::Format;
 use urd_base::command_line::{accept_go_flags, commands_first};
+use urd_base::output::UntilClosed;
 use urd_base::version::ETCD_VERSION;
 use urd_tools::flags;
 
@@ -122,7 +123,8 @@ fn main() -> ExitCode {
     let cli = parse();
     let mut out = BufWriter::new(io::stdout().lock());
     let ran = run_when_unlocked(&cli, &mut out);
-    match ran.and_then(|()| Ok(out.flush()?)) {
+    // If only the end of the output meets a closed pipe, the work is done, and the exit code is its result.
+    match ran.and_then(|()| Ok(UntilClosed(&mut out).flush()?)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             // Flush the output so far, so that it appears before the error.

@@ -11,7 +11,7 @@ use super::interrupts::Interrupts;
 use super::load::{After, Load, Outcome, clean_up, expect_empty, size_of};
 use crate::failure::Failure;
 use crate::go;
-use crate::output::print;
+use crate::output::report;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CheckCommand {
@@ -68,17 +68,17 @@ async fn perf(global: &Global, args: PerfArgs) -> Result<(), Failure> {
 
 fn judge(outcome: &Outcome, rate: u32) -> Result<(), Failure> {
     let mut passed = outcome.print_errors()?;
-    let mut report = |fails: bool, bad: &str, good: &str, value: String| {
+    let mut verdict = |fails: bool, bad: &str, good: &str, value: String| {
         passed &= !fails;
-        print(format!("{} {value}\n", if fails { bad } else { good }))
+        report(format!("{} {value}\n", if fails { bad } else { good }))
     };
     let is_slow = outcome.rate() / f64::from(rate) <= 0.9;
     let throughput = format!("{} writes/s", outcome.rate() as u64 + 1);
-    report(is_slow, "FAIL: Throughput too low:", "PASS: Throughput is", throughput)?;
+    verdict(is_slow, "FAIL: Throughput too low:", "PASS: Throughput is", throughput)?;
     let (slowest, deviation) = (outcome.slowest(), outcome.standard_deviation());
     let took = format!("{slowest:.6}s");
-    report(slowest > 0.5, "Slowest request took too long:", "PASS: Slowest request took", took)?;
-    report(deviation > 0.1, "Stddev too high:", "PASS: Stddev is", format!("{deviation:.6}s"))?;
-    print(if passed { "PASS\n" } else { "FAIL\n" })?;
+    verdict(slowest > 0.5, "Slowest request took too long:", "PASS: Slowest request took", took)?;
+    verdict(deviation > 0.1, "Stddev too high:", "PASS: Stddev is", format!("{deviation:.6}s"))?;
+    report(if passed { "PASS\n" } else { "FAIL\n" })?;
     if passed { Ok(()) } else { Err(Failure::silent(1)) }
 }

@@ -149,12 +149,14 @@ impl Client {
                 let code = grpc::status::Code(status.code() as u32);
                 let is_open = grpc::status::leaves_outcome_open(code, status.message());
                 let unknown_outcome = if is_open { unknown_outcome(effect) } else { "" };
-                Failure::error(error_text(&status) + unknown_outcome)
+                let failure = Failure::error(error_text(&status) + unknown_outcome);
+                if is_transient(&status) { failure.transient() } else { failure }
             }
             Failed::Broken(endpoint, reason) => Failure::error(format!(
                 "the connection to {endpoint} broke ({reason}){}",
                 unknown_outcome(effect)
-            )),
+            ))
+            .transient(),
         })
     }
 
@@ -291,7 +293,7 @@ impl Policy for CommandPolicy {
 
     fn unreachable(&self, reasons: &[(String, String)]) -> Failure {
         let reasons: Vec<String> = reasons.iter().map(unreachable_text).collect();
-        Failure::error(format!("no endpoint can be reached: {}", reasons.join(", ")))
+        Failure::error(format!("no endpoint can be reached: {}", reasons.join(", "))).transient()
     }
 
     fn has_password(&self) -> bool {
@@ -370,6 +372,23 @@ fn no_answer(endpoint: &str, timeout: Option<Duration>, effect: Effect) -> Failu
     Failure::error(format!(
         "context deadline exceeded: {endpoint} did not respond within {time}{unknown_outcome}"
     ))
+    .transient()
+}
+
+/// Whether a server's error may pass by itself.
+fn is_transient(status: &Status) -> bool {
+    const REASONS: [&str; 6] = [
+        "request timed out",
+        "no leader",
+        "not leader",
+        "leader changed",
+        "too many requests",
+        "server stopped",
+    ];
+    match status.message().strip_prefix("etcdserver: ") {
+        Some(reason) => REASONS.iter().any(|transient| reason.starts_with(transient)),
+        None => matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded),
+    }
 }
 
 /// The warning to append to an error that leaves the outcome of a write unknown. Empty for reads.

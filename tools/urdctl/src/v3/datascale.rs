@@ -9,7 +9,7 @@ use super::global::Global;
 use super::interrupts::Interrupts;
 use super::load::{After, Load, clean_up, expect_empty, size_of};
 use crate::failure::Failure;
-use crate::output::print;
+use crate::output::report;
 
 const METRIC: &str = "process_resident_memory_bytes ";
 /// Size of each key-value pair that `check datascale` puts: half key, half value.
@@ -35,7 +35,7 @@ pub(crate) async fn run(global: &Global, args: DatascaleArgs) -> Result<(), Fail
     let endpoint = client.endpoints().first().cloned().unwrap_or_default();
     let tls = global.tls(HTTP_1)?;
     let before = resident_bytes(&endpoint, &tls, "before")?;
-    print(format!(
+    report(format!(
         "Start data scale check for work load [{count} key-value pairs, {PAIR_BYTES} bytes per key-value, {clients} \
          concurrent clients].\n"
     ))?;
@@ -59,7 +59,7 @@ pub(crate) async fn run(global: &Global, args: DatascaleArgs) -> Result<(), Fail
         return Err(Failure::silent(1));
     }
     let mebibytes = (after - before) / f64::from(1 << 20);
-    print(format!("PASS: Approximate system memory used : {mebibytes:.2} MB.\n"))
+    report(format!("PASS: Approximate system memory used : {mebibytes:.2} MB.\n"))
 }
 
 fn resident_bytes(endpoint: &str, tls: &ClientTls, when: &str) -> Result<f64, Failure> {
@@ -70,7 +70,7 @@ fn resident_bytes(endpoint: &str, tls: &ClientTls, when: &str) -> Result<f64, Fa
         number.ok_or_else(|| format!("HTTP status {}, and no such line", answer.status))
     });
     read.or_else(|error| {
-        print(format!("FAIL: Could not read {METRIC}{when} the put operations.\n"))?;
+        report(format!("FAIL: Could not read {METRIC}{when} the put operations.\n"))?;
         Err(Failure::error(format!("{endpoint}/metrics: {error}")))
     })
 }

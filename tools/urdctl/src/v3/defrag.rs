@@ -11,7 +11,7 @@ use super::global::Global;
 use super::methods::DEFRAGMENT;
 use crate::failure::Failure;
 use crate::go;
-use crate::output::print;
+use crate::output::report;
 
 /// Give the space of a member's compacted data back to the file system
 ///
@@ -37,7 +37,7 @@ pub(crate) async fn run(global: &Global, args: DefragArgs) -> Result<(), Failure
         let took = go::GoDuration(begin.elapsed());
         match done {
             Ok(_) => {
-                print(format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n"))?
+                report(format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n"))?
             }
             Err(failure) => {
                 has_failed = true;

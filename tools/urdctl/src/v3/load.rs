@@ -20,7 +20,7 @@ use super::global::Global;
 use super::methods::{COMPACT, DEFRAGMENT, DELETE_RANGE, PUT, RANGE};
 use crate::failure::Failure;
 use crate::go;
-use crate::output::print;
+use crate::output::report;
 
 /// The puts that a `check` command sends, limited by duration or by count.
 #[derive(Debug, Clone)]
@@ -148,9 +148,9 @@ impl Outcome {
         if self.errors.is_empty() {
             return Ok(true);
         }
-        print("FAIL: too many errors\n")?;
+        report("FAIL: too many errors\n")?;
         for (error, count) in &self.errors {
-            print(format!("FAIL: ERROR({error}) -> {count}\n"))?;
+            report(format!("FAIL: ERROR({error}) -> {count}\n"))?;
         }
         Ok(false)
     }
@@ -216,18 +216,18 @@ pub(crate) async fn clean_up(client: &Client, prefix: &str, after: &After) -> Re
         deleted.map_err(|failure| failure.context("Cleanup failed during key deletion"))?;
     if after.auto_compact {
         let revision = deleted.header.unwrap_or_default().revision;
-        print(format!("Compacting with revision {revision}\n"))?;
+        report(format!("Compacting with revision {revision}\n"))?;
         let request = pb::CompactionRequest { revision, physical: true };
         client.call_within(timeout, &COMPACT, &request).await?;
-        print(format!("Compacted with revision {revision}\n"))?;
+        report(format!("Compacted with revision {revision}\n"))?;
     }
     if after.auto_defrag {
         for endpoint in client.endpoints() {
             let quoted = go::quote(endpoint.as_bytes());
-            print(format!("Defragmenting {quoted}\n"))?;
+            report(format!("Defragmenting {quoted}\n"))?;
             let client = client.only(endpoint)?;
             client.call_within(timeout, &DEFRAGMENT, &pb::DefragmentRequest {}).await?;
-            print(format!("Defragmented {quoted}\n"))?;
+            report(format!("Defragmented {quoted}\n"))?;
         }
     }
     Ok(())

@@ -21,7 +21,7 @@ use super::kv::Span;
 use super::methods::TXN;
 use super::print::{Format, Printer};
 use crate::failure::Failure;
-use crate::output::print;
+use crate::output::report;
 
 /// Most changes in one transaction: a server's default `--max-txn-ops`.
 const CHANGES_MAX: usize = 128;
@@ -30,6 +30,16 @@ const BYTES_MAX: usize = 1 << 20;
 /// Suffixes of the error texts that a smaller transaction may avoid. After these errors the server has changed nothing.
 const REFUSALS: [&str; 3] =
     ["too many operations in txn request", "request is too large", "requested lease not found"];
+/// Parts of the error texts that a repetition would meet again, each with its remedy.
+const ADVICE: [(&str, &str); 4] = [
+    ("permission denied", "the user needs permission to write these keys"),
+    (
+        "database space exceeded",
+        "free some space, or raise the quota. A compaction must keep the revision that you revert to",
+    ),
+    ("corrupt cluster", "the cluster takes no writes until its alarm CORRUPT is disarmed"),
+    ("trying to send message larger than max", "a value needs a higher --max-request-bytes"),
+];
 
 /// Give a key, or all keys with a prefix, the values of an earlier revision
 ///
@@ -63,7 +73,7 @@ pub(crate) async fn run(global: &Global, args: RevertArgs) -> Result<(), Failure
     let Plan { changes, ended } =
         plan::read(&client, &span, args.to_revision, args.without_ended_leases).await?;
     for change in &changes {
-        print(format!("{}\n", change.describe(&quote(printer, change.key()))))?;
+        report(format!("{}\n", change.describe(&quote(printer, change.key()))))?;
     }
     for key in &ended {
         let key = quote(printer, key);
@@ -75,9 +85,19 @@ pub(crate) async fn run(global: &Global, args: RevertArgs) -> Result<(), Failure
     let mut writer = Writer { client, printer, reverted: 0 };
     let written = writer.write(&changes).await;
     let (reverted, all) = (writer.reverted, changes.len() + ended.len());
-    print(format!("Reverted {reverted} of {all} keys to revision {}\n", args.to_revision))?;
-    written.map_err(|failure| failure.context("repeat the command for the other keys"))?;
+    report(format!("Reverted {reverted} of {all} keys to revision {}\n", args.to_revision))?;
+    written.map_err(with_advice)?;
     if reverted < all { Err(Failure::silent(1)) } else { Ok(()) }
+}
+
+/// Adds to the error of a write what the user can do about it, if that is known.
+fn with_advice(failure: Failure) -> Failure {
+    let text = failure.text().unwrap_or_default();
+    match ADVICE.into_iter().find(|(cause, _)| text.contains(cause)) {
+        Some((_, advice)) => failure.context(advice),
+        None if failure.is_transient() => failure.context("repeat the command for the other keys"),
+        None => failure,
+    }
 }
 
 async fn confirm(keys: usize, revision: i64) -> bool {

@@ -75,7 +75,7 @@ fn main() -> ExitCode {
 
 /// Returns false if there are findings.
 fn run(cli: &Cli) -> Result<bool, Box<dyn std::error::Error>> {
-    let mut out = io::stdout().lock();
+    let mut out = urd_tools::output::UntilClosed(io::stdout().lock());
     if cli.list {
         for target in fuzz::targets() {
             writeln!(out, "{:12} {}", target.name(), target.about())?;

@@ -1,5 +1,8 @@
 //! Simulated clusters, seed after seed: see [`urd_verify::simulator`].
 
+#[macro_use]
+extern crate urd_tools;
+
 mod disasters;
 
 use std::cell::Cell;

@@ -19,6 +19,9 @@
 //!
 //! The seed determines the faults and the requests, but not their timing, so a run cannot be repeated exactly.
 
+#[macro_use]
+extern crate urd_tools;
+
 mod bulk;
 mod cli;
 mod cluster;
