@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use urd::{logging, proxy, server};
-use urd_base::manual;
+use urd_base::{manual, output};
 use urd_config::{Config, Loaded};
 
 #[global_allocator]
@@ -23,11 +23,12 @@ fn main() -> ExitCode {
     let (config, warnings) = match Config::load(arguments, std::env::vars_os()) {
         Ok(Loaded::Run { config, warnings }) => (config, warnings),
         Ok(Loaded::Help(text) | Loaded::Version(text)) => {
-            print!("{text}");
-            return ExitCode::SUCCESS;
+            let Err(error) = output::print(text) else { return ExitCode::SUCCESS };
+            output::complain(format_args!("urd: cannot write the result: {error}"));
+            return ExitCode::FAILURE;
         }
         Err(failure) => {
-            eprintln!("urd: {failure}");
+            output::complain(format_args!("urd: {failure}"));
             return ExitCode::from(2);
         }
     };
@@ -35,7 +36,7 @@ fn main() -> ExitCode {
     let _log = match logging::init(&config.log) {
         Ok(guard) => guard,
         Err(error) => {
-            eprintln!("urd: {error}");
+            output::complain(format_args!("urd: {error}"));
             return ExitCode::FAILURE;
         }
     };
@@ -46,7 +47,7 @@ fn main() -> ExitCode {
     match server::run(&config) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            tracing::error!("{error}");
+            tracing::error!(target: logging::FATAL, "{error}");
             ExitCode::FAILURE
         }
     }

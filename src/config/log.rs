@@ -34,7 +34,7 @@ impl FromStr for Level {
         match text.to_ascii_lowercase().as_str() {
             "debug" => Ok(Level::Debug),
             "info" | "" => Ok(Level::Info),
-            "warn" => Ok(Level::Warn),
+            "warn" | "warning" => Ok(Level::Warn),
             "error" | "dpanic" | "panic" | "fatal" => Ok(Level::Error),
             _ => Err(format!(
                 "unrecognized level: {text:?}; must be one of debug, info, warn, error, panic, fatal"

@@ -15,6 +15,9 @@ use urd_config::log::Format;
 
 use super::writer::LogQueue;
 
+/// The target of an error after which the process ends. Its line has the level `fatal`, which `tracing` lacks.
+pub const FATAL: &str = "urd::fatal";
+
 /// Formats the notice that `lost` log lines are missing. `error` is the write error, or `None` if the outputs were too slow.
 pub(super) fn of_lost_lines(format: Format, lost: u64, error: Option<&io::Error>) -> String {
     let mut fields = Fields::new(format);
@@ -50,6 +53,7 @@ impl<S: Subscriber> Layer<S> for Lines {
         event.record(&mut fields);
         let metadata = event.metadata();
         let level = match *metadata.level() {
+            tracing::Level::ERROR if metadata.target() == FATAL => "fatal",
             tracing::Level::ERROR => "error",
             tracing::Level::WARN => "warn",
             tracing::Level::INFO => "info",

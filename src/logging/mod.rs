@@ -35,6 +35,7 @@ use tracing_subscriber::{Registry, reload};
 use urd_config::log::{Format, Level, Options, Output, Rotation};
 
 use self::file::LogFile;
+pub use self::line::FATAL;
 use self::line::Lines;
 pub use self::sink::Sink;
 use self::writer::LogQueue;

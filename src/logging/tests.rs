@@ -235,6 +235,7 @@ fn levels_and_outputs_have_etcds_names() {
         ("debug", Level::Debug),
         ("info", Level::Info),
         ("warn", Level::Warn),
+        ("WARNING", Level::Warn),
         ("error", Level::Error),
         ("panic", Level::Error),
         ("fatal", Level::Error),

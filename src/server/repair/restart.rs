@@ -176,7 +176,7 @@ fn execute() {
     };
     let origin = format!("{failures} {}", ORIGIN.has_opened || HAS_OPENED.load(SeqCst));
     let error = Command::new(binary).arg0(name).args(arguments).env(VARIABLE, origin).exec();
-    tracing::error!(%error, "cannot restart: start this member again, and it repairs its files");
+    tracing::error!(target: crate::logging::FATAL, %error, "cannot restart: start this member again, and it repairs its files");
     thread::sleep(LAST_LINES);
 }
 
