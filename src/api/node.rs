@@ -142,6 +142,8 @@ pub trait Upkeep: Tasks {
     /// The `HashKV` result recorded for the compaction at `revision`. `None` unless that is one of the last compactions.
     fn compaction_hash(&self, revision: i64) -> Option<HashKv>;
     fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>>;
+    /// The members that this one refuses for their history or their disk, each with the explanation.
+    fn conflicts(&self) -> Vec<(MemberId, String)>;
     /// Counts a range request in the metrics.
     fn count_range(&self);
     /// Records the duration of a read in the metrics.

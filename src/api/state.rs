@@ -7,7 +7,6 @@ use std::sync::Arc;
 use urd_base::identity::Identity;
 
 use super::busiest::Sampler;
-use super::conflicts::Conflicts;
 use super::limits::Limits;
 use super::scrubs::Scrubs;
 use super::v2::{hub as v2_hub, logins::Logins};
@@ -43,8 +42,6 @@ pub struct ShardState {
     pub v2_tally: Arc<v2_hub::Tally>,
     /// The progress of scrubs, and the damage found in the member's files. All shards share this state.
     pub scrubs: Arc<Scrubs>,
-    /// The members that this one refuses. All shards share them.
-    pub conflicts: Arc<Conflicts>,
     /// The queue in which this shard's large reads take turns, one slice at a time.
     pub turns: Turns,
 }

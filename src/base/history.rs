@@ -33,13 +33,13 @@ macro_rules! random_id {
         pub struct $name(pub u64);
 
         impl $name {
-            /// Makes the id from a random number. It is never 0, which stands for "none" in formats.
+            /// Makes the id from a random number. It is never 0, which means "none" in formats.
             #[must_use]
             pub fn from_random(number: u64) -> Self {
                 Self(number.max(1))
             }
 
-            /// Reads the id from a format in which 0 stands for "none".
+            /// Reads the id from a format in which 0 means "none".
             #[must_use]
             pub fn unless_zero(number: u64) -> Option<Self> {
                 (number != 0).then_some(Self(number))

@@ -102,7 +102,7 @@ pub enum Feature {
     FileSnapshots,
     /// Support for the log entry that ends a migration without contacting the source cluster (`urd_store::mirror::Failover`).
     Failover,
-    /// Support for the entries and records with the [history](crate::history) and the disks, and for replacing a member in one entry.
+    /// Support for entries with the [history](crate::history), disks and marks, and for replacing a member in one entry.
     Histories,
 }
 

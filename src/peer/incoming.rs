@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use raft::eraftpb::MessageType;
 use tokio::sync::Notify;
-use urd_base::ids::MemberId;
+use urd_base::ids::{ClusterId, MemberId};
 use urd_base::limits;
 use urd_base::version::Feature;
 use urd_member::admission::{Card, Mismatch};
@@ -124,7 +124,7 @@ impl Shared {
             if has_card { self.exchange_cards(reader, writer).await } else { Ok(Card::default()) };
         let card = shown.map_err(|broken| (RefusalReason::Malformed, broken.to_string()))?;
         let compared = self.compare(hello.from, &card);
-        // A member of another history must not be told that it was removed: it would end, and its data would seem worthless.
+        // A member of another history must not be refused as removed: it would end, and its data would seem worthless.
         if !has_card || matches!(compared, Ok(()) | Err(Mismatch::Disk { .. })) {
             self.check_hello(peers, hello)?;
         }
@@ -149,13 +149,13 @@ impl Shared {
             return Err((RefusalReason::Stopping, "this member is stopping".to_owned()));
         }
         let is_member = hello.from != MemberId(0);
-        if is_member && self.options.member == MemberId(0) {
-            return Err((RefusalReason::Stopping, "this process is not a member yet".to_owned()));
-        }
-        if is_member && hello.cluster != self.options.cluster {
+        if is_member && ![hello.cluster, ClusterId(0)].contains(&self.options.cluster) {
             let (own, other) = (self.options.cluster, hello.cluster);
             let text = format!("this is a member of cluster {own}, not of {other}");
             return Err((RefusalReason::Cluster, text));
+        }
+        if is_member && self.options.member == MemberId(0) {
+            return Err((RefusalReason::Stopping, "this process is not a member yet".to_owned()));
         }
         Ok(())
     }

@@ -9,9 +9,9 @@
 //! neither sends anything, pings included, nor reads anything for a while.
 //!
 //! A connection begins with the cluster and the members at both ends. Members of other clusters or histories, unknown ones
-//! and removed ones are refused with a reason, which both sides log once. All that a peer sends is checked: its length before memory is
-//! reserved for it, its checksum, and what raft-rs does not check itself. Peers may run other releases:
-//! `shared` decides which ones are accepted.
+//! and removed ones are refused with a reason, which both sides log once. All that a peer sends is checked: its length before
+//! memory is reserved for it, its checksum, and what raft-rs does not check itself. Peers may run other releases: `shared`
+//! decides which ones are accepted.
 //!
 //! The module knows neither raft's driver nor the log shard. Messages and requests go to a [`Handler`].
 

@@ -137,7 +137,7 @@ impl Remote {
         self.is_leaving.get() && self.queue(purpose).is_none_or(MessageQueue::is_idle)
     }
 
-    /// Dials one of the peer's addresses, and checks the peer's versions and its card. `attempt` selects the address, round-robin.
+    /// Dials one of the peer's addresses, and checks its versions and its card. `attempt` selects the address, round-robin.
     pub(super) async fn connect(
         &self,
         shared: &Shared,
@@ -269,7 +269,7 @@ impl Remote {
         loop {
             self.check_handshake(shared)?;
             out.clear();
-            if purpose == Purpose::Control && self.needs_card.take() && self.knows_cards() {
+            if purpose == Purpose::Control && self.cards.is_outdated.take() && self.knows_cards() {
                 frame::put(&mut out, Kind::Card, |out| out.extend(shared.card()));
             }
             while out.len() < PEER_GATHER_BYTES

@@ -20,6 +20,15 @@ use super::queue::{MessageQueue, Requests};
 use super::refused::Logged;
 use super::shared::Shared;
 
+/// How far the cards of this member and a peer are known to agree.
+#[derive(Default)]
+pub(super) struct Cards {
+    /// This member's card has changed since it was last sent on the control connection.
+    pub(super) is_outdated: Cell<bool>,
+    /// The cards have disagreed since the last handshake that succeeded.
+    is_refuted: Cell<bool>,
+}
+
 pub(super) struct Remote {
     pub(super) id: MemberId,
     pub(super) addresses: RefCell<Vec<Address>>,
@@ -36,10 +45,7 @@ pub(super) struct Remote {
     /// The protocol versions that the peer's release understands, from its last handshake. `None` before the first one.
     pub(super) understood: Cell<Option<Range>>,
     pub(super) priority: Cell<u32>,
-    /// This member's card has changed since it was last sent on the control connection.
-    pub(super) needs_card: Cell<bool>,
-    /// The cards have disagreed since the last handshake that succeeded.
-    is_refuted: Cell<bool>,
+    pub(super) cards: Cards,
     /// The peer was removed. Its connections end when everything in the queues is written.
     pub(super) is_leaving: Cell<bool>,
     /// Wakes the peer's incoming connections, so that they end if the peer was removed or its release is too old.
@@ -62,8 +68,7 @@ impl Remote {
             incoming_since: Cell::new(None),
             understood: Cell::new(None),
             priority: Cell::new(0),
-            needs_card: Cell::new(false),
-            is_refuted: Cell::new(false),
+            cards: Cards::default(),
             is_leaving: Cell::new(false),
             left: Notify::new(),
             logged: Logged::default(),
@@ -138,21 +143,21 @@ impl Remote {
 
     /// Records the disk on the peer's card, which agrees with this member's. Nothing may be taken from the peer before this ends.
     pub(super) async fn meet(&self, shared: &Shared, card: &Card) -> Result<(), String> {
-        self.is_refuted.set(false);
+        self.cards.is_refuted.set(false);
         let stored = Rc::clone(&shared.records).meet(self.id, card).await;
         stored.map_err(|error| format!("cannot record the disk of member {}: {error}", self.id))
     }
 
     /// Ends all connections with the peer, because its card does not agree with this member's.
     pub(super) fn refute(&self, shared: &Shared, mismatch: Mismatch) -> String {
-        self.is_refuted.set(true);
+        self.cards.is_refuted.set(true);
         self.wake_connections();
         shared.report(self.id, mismatch)
     }
 
     /// Fails if the last handshake no longer holds: the peer's release is too old for the cluster version, or the cards disagree.
     pub(super) fn check_handshake(&self, shared: &Shared) -> Result<(), Broken> {
-        if self.is_refuted.get() {
+        if self.cards.is_refuted.get() {
             return Err(Broken::Refuted);
         }
         let Some(understood) = self.understood.get() else { return Ok(()) };

@@ -31,6 +31,7 @@ const PEER_QUEUE_MESSAGES_MAX: usize = 4096;
 /// This member's identity, and the limits of its connections.
 #[derive(Clone, Debug)]
 pub struct Options {
+    /// 0 in a process that is not a member yet, and would join any cluster.
     pub cluster: ClusterId,
     /// 0 in a process that is not a member yet. It refuses members, and serves requests of others like itself.
     pub member: MemberId,

@@ -150,7 +150,7 @@ impl Transport {
     /// Shows this member's card to all peers again, because it has changed.
     pub fn show_card(&self) {
         for peer in self.peers.0.borrow().values() {
-            peer.needs_card.set(true);
+            peer.cards.is_outdated.set(true);
             peer.control.wake.notify_one();
         }
     }

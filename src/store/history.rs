@@ -213,8 +213,8 @@ impl Store {
         self.publish();
     }
 
-    /// Gives the first state of a cluster the log that its founders have agreed on. No raft entry records this change: each founder makes
-    /// it. The cluster has at least the version of `Feature::Histories` from here on.
+    /// Gives the first state of a cluster the log that its founders have agreed on. No raft entry records this change: each
+    /// founder makes it. The cluster has at least the version of `Feature::Histories` from here on.
     pub fn found(&mut self, log: LogId) {
         assert!(self.members().log().is_none(), "invariant: a log is founded once");
         let branches = self.members().history().map(|it| it.branches.clone()).unwrap_or_default();

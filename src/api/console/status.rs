@@ -75,10 +75,10 @@ fn majority<N: Upkeep>(node: &N) -> Value {
 }
 
 /// The members that this one refuses for their history or their disk. Everybody may see them: without a leader nobody can log in.
-fn conflicts<N: State>(node: &N) -> Value {
+fn conflicts<N: Upkeep>(node: &N) -> Value {
     let entry =
         |(member, text): (MemberId, String)| json!({"member": member.to_string(), "text": text});
-    node.state().conflicts.get().into_iter().map(entry).collect()
+    node.conflicts().into_iter().map(entry).collect()
 }
 
 /// One measurement of the cluster's load as a JSON array: time, rates of calls and writes, and put latencies in microseconds. An

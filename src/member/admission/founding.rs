@@ -2,7 +2,8 @@
 //!
 //! Raft cannot choose the id itself: until that entry is committed, the entries of two clusters with the same flags would be
 //! alike, and a member could not tell whose entries it has. So the founders run one instance of Paxos (Lamport, "Paxos Made
-//! Simple", 2001). Each founder proposes and accepts. The [`Newcomer`](super::Newcomer) is the proposer, and [`Vote`] the acceptor.
+//! Simple", 2001). Each founder proposes and accepts. The [`Newcomer`](super::Newcomer) is the proposer, and [`Vote`] the
+//! acceptor.
 //!
 //! A founder that loses its disk forgets its vote, so two ids may be chosen. These are two clusters then, and their cards keep
 //! them apart.

@@ -1,8 +1,8 @@
 //! Shows whether two members of one log have applied the same entries.
 //!
-//! Raft takes entries with equal indexes and terms for equal. That fails if members run on older copies of their directories: they
-//! vote again in terms that they have forgotten. Such a fork always begins with an election. So each leader begins its term with
-//! an entry that has a random number, its [`Mark`]. Members that have applied that index must have the same mark there.
+//! Raft takes entries with equal indexes and terms for equal. That fails if members run on older copies of their directories:
+//! they vote again in terms that they have forgotten. Such a fork always begins with an election. So each leader begins its term
+//! with an entry that has a random number, its [`Mark`]. Members that have applied that index must have the same mark there.
 
 use serde::{Deserialize, Serialize};
 use urd_store::View;

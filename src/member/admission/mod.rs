@@ -1,4 +1,4 @@
-//! Who may take part in a raft log: the decisions of a first start, of a rejoin, and of each handshake between members.
+//! Admits members to a raft log: the decisions of a first start, of a rejoin, and of each handshake between members.
 //!
 //! Nothing here does I/O, or reads a clock. The server and the simulator send the requests, and store the [`DiskRecord`].
 //!
@@ -15,8 +15,8 @@
 //!
 //! # What cannot be known
 //!
-//! - Without `--auto-rejoin`, an empty disk takes an id that no *reachable* member knows, as in etcd. If only members that are down
-//!   have met the former disk, its writes can be lost. When those members return, rule 3 keeps them apart, with their data.
+//! - Without `--auto-rejoin`, an empty disk takes an id that no *reachable* member knows, as in etcd. If only members that are
+//!   down have met the former disk, its writes can be lost. When those members return, rule 3 keeps them apart, with their data.
 //!   With the flag, the disk waits until all other voters have responded, or until a leader has written the disk to the log.
 //! - A copy of a directory has the id of its original. An older copy can form a majority with members that lag, or with other
 //!   copies, and so lose writes. Members that have applied those writes then stay apart by their marks.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use urd_base::history::{LogId, Origin, Timeline};
 use urd_base::identity::{Identity, InitialMember};
-use urd_base::ids::MemberId;
+use urd_base::ids::{ClusterId, MemberId};
 use urd_base::random::SplitMix64;
 use urd_store::history::Seed;
 use urd_store::members::Member;
@@ -111,7 +111,7 @@ pub struct Newcomer {
     random: SplitMix64,
     /// When enough founders had responded for the first time.
     majority_since: Option<Duration>,
-    /// The founders that have told a restorer that they do not run.
+    /// The founders that have reported to a restorer that they do not run.
     idle: BTreeSet<MemberId>,
     has_met_cluster: bool,
 }
@@ -139,6 +139,13 @@ impl Newcomer {
 
     pub fn record(&self) -> &DiskRecord {
         &self.record
+    }
+
+    /// The only cluster that this newcomer would join. `None` for a joiner, and for a rejoin: `--initial-cluster` may have
+    /// changed since the founding.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        let takes_any = self.plan.role == Role::Joiner || self.plan.rejoins;
+        (!takes_any || self.record.seed.is_some()).then_some(self.plan.identity.cluster)
     }
 
     /// Begins an attempt: asks all other founders for their state.

@@ -280,26 +280,28 @@ impl<S: Service> Connection<S> {
         }
     }
 
+    /// Refuses a call at an address without gRPC.
+    fn refuse_grpc(&mut self, key: usize) {
+        let status = if self.scope == Scope::Apart {
+            // The client's next connection may find the member ready.
+            self.control.drain.set(true);
+            Status::new(Code::Unavailable, APART)
+        } else {
+            let flag = self.scope.flag();
+            let text = format!("no gRPC at an address of {flag}; use one of --listen-client-urls");
+            Status::new(Code::Unimplemented, text)
+        };
+        self.calls.refuse(key, StatusCode::OK, &status);
+    }
+
     fn open(&mut self, key: usize, timeout: Option<Duration>, whole: bool) {
         let mut session = self.calls.session();
         let Some(stream) = session.streams.get_mut(key) else { return };
         match &mut stream.request.target {
-            Some(Target::Call(..) | Target::Refused(..)) if self.scope == Scope::Apart => {
-                stream.request.target = None;
-                drop(session);
-                self.calls.refuse(key, StatusCode::OK, &Status::new(Code::Unavailable, APART));
-                // The client's next connection may find the member ready.
-                self.control.drain.set(true);
-            }
             Some(Target::Call(..) | Target::Refused(..)) if !self.scope.has_grpc() => {
                 stream.request.target = None;
                 drop(session);
-                let flag = self.scope.flag();
-                let text =
-                    format!("no gRPC at an address of {flag}; use one of --listen-client-urls");
-                let status = Status::new(Code::Unimplemented, text);
-                self.calls.refuse(key, StatusCode::OK, &status);
-                return;
+                return self.refuse_grpc(key);
             }
             Some(Target::Refused(..)) => {
                 if let Some(Target::Refused(http, status)) = stream.request.target.take() {

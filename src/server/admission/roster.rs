@@ -1,4 +1,4 @@
-//! The [`DiskRecord`] of a running member: gives the transport its card, and stores each new disk before the peer is heard.
+//! The [`DiskRecord`] of a running member: gives the transport its card, and stores each new disk before its first message.
 
 use std::cell::RefCell;
 use std::path::PathBuf;

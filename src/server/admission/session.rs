@@ -38,7 +38,7 @@ use crate::system::service_manager::ServiceManager;
 use crate::system::stop::{POLL_INTERVAL, Stop};
 use crate::system::{SystemError, executor};
 
-const STATUS: &str = "asking the other members of the cluster";
+pub const STATUS: &str = "asking the other members of the cluster";
 /// The pause between two attempts grows from the first of these to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
@@ -167,11 +167,11 @@ impl Session {
         newcomer: Newcomer,
         listeners: Vec<Listening>,
     ) -> Result<Decision, RunError> {
+        let ids = (newcomer.cluster().unwrap_or_default(), MemberId(0));
         let service = Rc::new(Service {
             newcomer: RefCell::new(newcomer),
             state_dir: self.config.state_dir(),
         });
-        let ids = (self.config.identity().cluster, MemberId(0));
         let options = options::peer(&self.config, ids, 0, &self.certificate);
         let transport = Transport::start(options, Rc::clone(&service) as _, Rc::new(Anonymous));
         let accepting = peer_port::accept_all(listeners, &transport, None);

@@ -19,15 +19,14 @@ use urd_proto::etcdserverpb::Member as ProtoMember;
 use urd_runtime::{self as runtime, Task};
 use urd_store::View;
 
+use super::accepting::Accepting;
 use super::end_recorder::EndRecorder;
 use super::inbox::Inbox;
 use super::peer_service::PeerService;
 use super::snapshots::Receiver;
 use super::world::{self, ServerWorld};
 use crate::api::quota;
-use crate::net::{ListenerOptions, accept};
 use crate::peer::Transport;
-use crate::rpc::Scope;
 use crate::server::admission::disk_file;
 use crate::server::admission::rejoins::Rejoins;
 use crate::server::admission::roster::Roster;
@@ -35,7 +34,7 @@ use crate::server::error::RunError;
 use crate::server::hashes::hasher::Hasher;
 use crate::server::hashes::{corruption, initial_check};
 use crate::server::listeners::frontend::Frontend;
-use crate::server::listeners::listen::{Listeners, Listening};
+use crate::server::listeners::listen::Listeners;
 use crate::server::listeners::peer_port;
 use crate::server::log_shard;
 use crate::server::mesh::port::Port;
@@ -121,25 +120,20 @@ impl LogExecutor {
         let (tick, stop) = (self.config.heartbeat_interval, &self.stop);
         drop(self.early_probes);
         // As in etcd, serve metrics and health probes at once. Clients are accepted only when a leader is known.
-        let accepting = RefCell::new(accept_clients(self.listeners.metrics, &ports, &shared));
-        let apart =
-            RefCell::new(Some(accept_while_apart(&self.listeners.clients, &ports, &shared)));
+        let accepting = Accepting::start(self.listeners, &ports, &shared);
         let on_ready = || {
-            apart.take();
             shared.is_serving.store(true, Ordering::Relaxed);
-            accepting.borrow_mut().extend(accept_clients(self.listeners.clients, &ports, &shared));
+            accepting.admit_clients();
             report(Report::Ready);
         };
         let on_stop = || {
             tracing::info!("stopping: no new connections, answering calls in flight");
             report(Report::Stopping);
-            apart.take();
-            accepting.borrow_mut().clear();
+            accepting.end();
             ports.iter().for_each(|port| port.post(ToShard::Drain));
         };
         let passes = log_shard::run(member, tick, stop, recorder, &is_checked, on_ready, on_stop);
         let ended = or(async { Ok(passes.await?) }, check).await;
-        drop(apart);
         drop(accepting);
         ports.iter().for_each(|port| port.post(ToShard::End));
         peer_port::finish(peer_ports).await;
@@ -330,45 +324,6 @@ async fn connect_shards(own: &Rc<Frontend>, inbox: &Rc<Inbox>, ends: Vec<LogEnd>
         .detach();
     }
     ports.into()
-}
-
-/// Starts a task per listener that accepts client connections and hands each to a shard. Dropping the tasks stops accepting.
-fn accept_clients(
-    listeners: Vec<Listening>,
-    ports: &Rc<[Port]>,
-    shared: &Arc<Shared>,
-) -> Vec<Task<()>> {
-    let accepting = listeners.into_iter().map(|(bound, options)| {
-        let (ports, shared) = (Rc::clone(ports), Arc::clone(shared));
-        runtime::spawn_local(accept(bound.listen(), move |accepted| {
-            let port =
-                ports.get(shared.placement.place()).expect("invariant: every shard has a port");
-            port.post(ToShard::Connection(accepted, options.clone()));
-        }))
-    });
-    accepting.collect()
-}
-
-/// Starts a task that serves the console and the probes at the clients' addresses, once this member refuses another one. Such a
-/// member may never be ready, and an operator must see why. Dropping the task stops accepting.
-fn accept_while_apart(
-    listeners: &[Listening],
-    ports: &Rc<[Port]>,
-    shared: &Arc<Shared>,
-) -> Task<()> {
-    let copy = |(bound, options): &Listening| {
-        Some((bound.try_clone().ok()?, ListenerOptions { scope: Scope::Apart, ..options.clone() }))
-    };
-    let listeners = listeners.iter().filter_map(copy).collect();
-    let ports = Rc::clone(ports);
-    let shared = Arc::clone(shared);
-    runtime::spawn_local(async move {
-        while shared.metrics.conflicts.get().is_empty() {
-            runtime::sleep(limits::PEER_RETRY_MAX).await;
-        }
-        let _accepting = accept_clients(listeners, &ports, &shared);
-        pending().await
-    })
 }
 
 /// Lowers the priority of the executor's thread for blocking work, so that it does not delay the shards.

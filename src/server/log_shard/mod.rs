@@ -1,6 +1,7 @@
 //! The loop of the log shard: runs the member's passes until it has ended.
 
-pub(super) mod end_recorder;
+pub(super) mod accepting;
+mod end_recorder;
 pub(super) mod inbox;
 pub(super) mod log_executor;
 pub(super) mod peer_service;

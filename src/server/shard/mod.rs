@@ -301,7 +301,6 @@ fn state(shard: usize, shared: &Shared) -> ShardState {
     hub.count_in(Arc::clone(&shared.memory));
     ShardState {
         scrubs: Arc::clone(&shared.metrics.scrubs),
-        conflicts: Arc::clone(&shared.metrics.conflicts),
         identity: shared.identity,
         limits: shared.limits,
         started: shared.started,

@@ -242,6 +242,10 @@ impl Upkeep for Shard {
         self.shared.compaction_hashes.get(revision)
     }
 
+    fn conflicts(&self) -> Vec<(MemberId, String)> {
+        self.shared.metrics.conflicts.get()
+    }
+
     fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>> {
         self.shared.metrics.peers.load_full()
     }

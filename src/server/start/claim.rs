@@ -15,10 +15,12 @@ use super::discovery;
 use super::first_flags::FirstFlags;
 use super::member_list::MemberList;
 use super::resolver::Resolver;
+use crate::rpc::Scope;
 use crate::server::admission::disk_file;
 use crate::server::admission::session::{self, Decision, Start};
 use crate::server::data_dir::{CHECKPOINT_FILE, DataDir, StoredIdentity};
 use crate::server::error::RunError;
+use crate::server::listeners::listen;
 use crate::server::repair::restart;
 
 /// This member's identity as found at startup, with the members of the cluster that it joins, if any.
@@ -38,6 +40,7 @@ pub struct Claim {
 impl Claim {
     /// Reads the member's identity from the data directory. A first start derives it from the flags and the other members.
     pub fn find(config: &Config, data_dir: &DataDir, start: Start<'_>) -> Result<Self, RunError> {
+        start.manager.starting(session::STATUS);
         let record = disk_file::read(&config.state_dir())?;
         let claim = match data_dir.stored_identity()? {
             Some(identity) => Self::of_later_start(config, identity, record, start)?,
@@ -91,6 +94,15 @@ impl Claim {
         record: Option<DiskRecord>,
         start: Start<'_>,
     ) -> Result<Self, RunError> {
+        if config.force_new_cluster {
+            tracing::warn!("ignoring --force-new-cluster: this member has no data to go on with");
+        }
+        if matches!(config.discovery, Some(Discovery::Registry(_)))
+            && start.listeners.get().is_none()
+        {
+            // A member that cannot listen must not register at the discovery cluster, where it would take another one's place.
+            drop(listen::open(Scope::Peers, config, start.certificates, start.stop)?);
+        }
         let resolver = Resolver::new(start.stop);
         let found = discovery::complete(config, &resolver, start.stop)?;
         let config = found.as_ref().unwrap_or(config);
@@ -140,8 +152,8 @@ fn await_members(config: &Config, start: Start<'_>) -> Result<MemberList, RunErr
         Some(Discovery::Dns(_)) => {
             discovery::complete(config, &Resolver::new(start.stop), start.stop)?
         }
-        // Without DNS discovery, a joining member finds its peers by `--initial-cluster`: `--discovery-token` works only for a new
-        // cluster.
+        // Without DNS discovery, a joining member finds its peers by `--initial-cluster`: `--discovery-token` works only for a
+        // new cluster.
         _ => None,
     };
     discovery::await_members(found.as_ref().unwrap_or(config), &start.certificates.peer, start.stop)

@@ -21,7 +21,7 @@ use std::time::Instant;
 
 use futures_lite::future::zip;
 use urd_base::limits;
-use urd_config::{Config, Discovery};
+use urd_config::Config;
 use urd_member::End;
 use urd_runtime as runtime;
 
@@ -133,16 +133,6 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     }
 
     // Step 4: read the member's identity, or derive it at a first start.
-    if let (true, Some(Discovery::Registry(_))) =
-        (is_first_start && opened.get().is_none(), &config.discovery)
-    {
-        // A member that cannot listen must not register at the discovery cluster, where it would take another one's place.
-        drop(listen::open(Scope::Peers, config, &certificates, stop)?);
-    }
-    manager.starting("asking the other members of the cluster");
-    if config.force_new_cluster && data_dir.stored_identity()?.is_none() {
-        tracing::warn!("ignoring --force-new-cluster: this member has no data to go on with");
-    }
     let claim = Claim::find(config, &data_dir, start)?;
     let force_new_cluster = config.force_new_cluster && claim.has_data();
     let config = &Config { force_new_cluster, ..config.clone() };

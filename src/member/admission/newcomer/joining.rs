@@ -16,15 +16,10 @@ impl Newcomer {
     /// Why this newcomer cannot join the log of `member`. Such a member counts like one that does not respond.
     pub(super) fn why_foreign(&self, member: &Running) -> Option<String> {
         let own = self.plan.identity;
-        let Some(seed) = self.record.seed else {
-            // A joiner takes the id of any cluster. So does a rejoin: `--initial-cluster` may have changed since the founding.
-            let takes_any = self.plan.role == Role::Joiner || self.plan.rejoins;
-            let is_other = !takes_any && member.cluster != own.cluster;
-            return is_other.then(|| wait::other_cluster(member.cluster));
-        };
-        if member.cluster != own.cluster {
+        if self.cluster().is_some_and(|cluster| cluster != member.cluster) {
             return Some(wait::other_cluster(member.cluster));
         }
+        let seed = self.record.seed?;
         let has_same_data = member.founding.as_ref().is_some_and(|it| it.seed == Some(seed));
         let is_known = member.card.disks.get(&own.member).is_some_and(|it| *it != self.record.disk);
         if has_same_data && !is_known {

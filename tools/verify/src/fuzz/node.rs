@@ -91,7 +91,6 @@ impl Member {
         let slow = Arc::new(SlowLog::new(Duration::MAX, Duration::MAX));
         let state = ShardState {
             scrubs: Default::default(),
-            conflicts: Default::default(),
             identity: Identity { cluster: ClusterId(1), member: MemberId(1) },
             limits,
             started: now,
@@ -377,6 +376,10 @@ impl Upkeep for Member {
 
     fn compaction_hash(&self, _: i64) -> Option<HashKv> {
         None
+    }
+
+    fn conflicts(&self) -> Vec<(MemberId, String)> {
+        Vec::new()
     }
 
     fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>> {

@@ -164,14 +164,14 @@ impl Process {
         self.world().published().leader
     }
 
-    /// The other members that this one has heard lately.
+    /// The other members that have sent a message lately.
     pub(super) fn connected(&self) -> Vec<MemberId> {
         let ids = self.view.members().iter().map(|member| MemberId(member.id));
         ids.filter(|id| urd_member::World::connection(self.world(), *id).is_some()).collect()
     }
 
     pub(super) fn set_disks(&mut self, disks: BTreeMap<MemberId, DiskId>) {
-        self.world().disks.replace(disks);
+        self.world().peers.borrow_mut().disks = disks;
     }
 
     /// Proposes a request of the member itself.

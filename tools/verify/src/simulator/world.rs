@@ -105,13 +105,18 @@ pub(super) struct SimulatedWorld {
     pub(super) responses: RefCell<Vec<(usize, Response)>>,
     /// The revision that watchers need next.
     pub(super) watched_from: Cell<Option<Revision>>,
-    /// Versions of the members that have sent a message, and when each sent its last.
-    peers: RefCell<BTreeMap<u64, (Version, Instant)>>,
+    pub(super) peers: RefCell<Peers>,
     /// The snapshot that is being received.
     pub(super) receives: Cell<Option<Sent>>,
     calls: RefCell<Calls>,
-    /// The disks that this member has met.
-    pub(super) disks: RefCell<BTreeMap<MemberId, DiskId>>,
+}
+
+/// What a member knows of the others from their connections.
+#[derive(Default)]
+pub(super) struct Peers {
+    /// Versions of the members that have sent a message, and when each sent its last.
+    versions: BTreeMap<u64, (Version, Instant)>,
+    pub(super) disks: BTreeMap<MemberId, DiskId>,
 }
 
 /// Requests between members that have no response yet.
@@ -148,7 +153,6 @@ impl SimulatedWorld {
             watched_from: Cell::new(None),
             peers: RefCell::default(),
             receives: Cell::new(None),
-            disks: RefCell::default(),
             // Responses to calls of an earlier process must not fit.
             calls: RefCell::new(Calls { next: seed, ..Calls::default() }),
         }
@@ -167,7 +171,7 @@ impl SimulatedWorld {
 
     /// A member that runs this version has sent a message.
     pub(super) fn record_version(&self, peer: u64, version: Version) {
-        self.peers.borrow_mut().insert(peer, (version, self.now.get()));
+        self.peers.borrow_mut().versions.insert(peer, (version, self.now.get()));
     }
 
     /// A peer has sent a request.
@@ -325,7 +329,7 @@ impl World for SimulatedWorld {
 
     /// A peer counts as connected for two election timeouts after its last message.
     fn connection(&self, member: MemberId) -> Option<Connection> {
-        let (version, last_message) = *self.peers.borrow().get(&member.0)?;
+        let (version, last_message) = *self.peers.borrow().versions.get(&member.0)?;
         let silence = self.now.get().duration_since(last_message);
         let ticks = 2 * self.settings.election_ticks as u64;
         let is_connected = silence < Duration::from_micros(ticks * self.settings.tick);
@@ -338,7 +342,7 @@ impl World for SimulatedWorld {
     }
 
     fn disk_of(&self, member: MemberId) -> Option<DiskId> {
-        self.disks.borrow().get(&member).copied()
+        self.peers.borrow().disks.get(&member).copied()
     }
 
     fn update_connections(&self, _: &Members, _: bool) {}

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use urd_verify::simulator::disasters::{self, Bug, Counts, Violation};
 
-use crate::SEED;
+use crate::seed::SEED;
 
 /// Succeeds if no seed has a violation; or, with a planted bug, if one has.
 pub(crate) fn run(seeds: Range<u64>, bug: Option<Bug>, threads: usize) -> ExitCode {

@@ -4,8 +4,8 @@
 extern crate urd_tools;
 
 mod disasters;
+mod seed;
 
-use std::cell::Cell;
 use std::panic;
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -17,6 +17,8 @@ use clap::Parser;
 use urd_verify::simulator::disasters::Bug;
 use urd_verify::simulator::scenarios::{self, Scenario};
 use urd_verify::simulator::{Canary, Failure, Report, Settings, run};
+
+use self::seed::SEED;
 
 /// Runs simulated clusters with faults, and judges what their clients and watchers saw.
 ///
@@ -62,11 +64,6 @@ struct Arguments {
     /// Print what a seed draws, and do not run it
     #[arg(long)]
     settings: bool,
-}
-
-thread_local! {
-    /// The seed that this thread runs.
-    static SEED: Cell<u64> = const { Cell::new(0) };
 }
 
 /// How to get a run from a seed.

@@ -1,4 +1,4 @@
-//! What must hold through all disasters. The checks know only what clients and the simulator can see: keys, and who heard whom.
+//! What must hold through all disasters. The checks know only what clients and the simulator can see: keys and messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -7,19 +7,51 @@ use bytes::Bytes;
 use urd_base::history::{Origin, Timeline};
 use urd_store::View;
 
-use super::Bug;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
     /// A member and the leader that it follows have the same keys at each revision that both have.
     Agreement,
-    /// A linearizable read has each write that its timeline has acknowledged. An empty cluster replaces one with writes only after
-    /// a majority of the disks was lost, and with `--auto-rejoin` only after all were.
+    /// A linearizable read has each write that its timeline has acknowledged. An empty cluster replaces one with writes only
+    /// after a majority of the disks was lost, and with `--auto-rejoin` only after all were.
     Durability,
     /// The keys that a directory has had at a revision stay in it.
     LastCopy,
     /// No member fails, and all are ready in the end.
     Recovery,
+}
+
+/// A bug to plant. Each is found by one check, which alone is active then.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Bug {
+    /// Members compare no cards, and one follows a leader of another history.
+    FollowAnyLeader,
+    /// Members compare no cards, and one installs a snapshot of another history.
+    InstallAnySnapshot,
+    /// Members compare no marks, and one follows a leader that has forked from an old copy.
+    IgnoreMarks,
+    /// Members record no disks, so an empty disk votes under a former id.
+    ForgetDisks,
+    /// With `--auto-rejoin`, a majority of empty founders does not wait for the others.
+    TrustSilence,
+}
+
+impl Bug {
+    pub const ALL: [Self; 5] = [
+        Self::FollowAnyLeader,
+        Self::InstallAnySnapshot,
+        Self::IgnoreMarks,
+        Self::ForgetDisks,
+        Self::TrustSilence,
+    ];
+
+    #[must_use]
+    pub fn check(self) -> Check {
+        match self {
+            Self::FollowAnyLeader | Self::IgnoreMarks => Check::Agreement,
+            Self::InstallAnySnapshot => Check::LastCopy,
+            Self::ForgetDisks | Self::TrustSilence => Check::Durability,
+        }
+    }
 }
 
 #[derive(Clone, Debug)]

@@ -34,9 +34,9 @@ pub(super) struct Directory {
     /// The file `disk`.
     pub(super) record: Option<DiskRecord>,
     pub(super) membership: Option<Membership>,
-    /// For the checks: the keys that this directory has had, and the members that it has heard.
+    /// For the checks: the keys that this directory has had, and the members that it has met.
     pub(super) hashes: Hashes,
-    pub(super) heard: BTreeSet<MemberId>,
+    pub(super) met: BTreeSet<MemberId>,
 }
 
 impl Directory {
@@ -46,7 +46,7 @@ impl Directory {
             record: None,
             membership: None,
             hashes: Hashes::new(),
-            heard: BTreeSet::new(),
+            met: BTreeSet::new(),
         }
     }
 
@@ -56,7 +56,7 @@ impl Directory {
             record: self.record.clone(),
             membership: self.membership.clone(),
             hashes: self.hashes.clone(),
-            heard: self.heard.clone(),
+            met: self.met.clone(),
         }
     }
 

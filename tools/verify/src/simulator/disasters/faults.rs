@@ -7,7 +7,7 @@ use urd_proto::etcdserverpb::{PutRequest, RangeRequest};
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::{Store, View};
 
-use super::Bug;
+use super::checks::Bug;
 use super::directory::{Directory, Membership};
 use super::site::{Site, TICK};
 

@@ -1,58 +1,14 @@
 //! Carries messages between running members, after the handshake of the transport.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::MessageType;
 use urd_base::ids::MemberId;
 use urd_member::PeerEvent;
 use urd_member::admission::{Card, Marks, Mismatch};
-use urd_store::View;
 
-use super::Bug;
-use super::checks::{Check, Violation};
+use super::checks::{Bug, Check, Violation};
+use super::network::{Packet, Transit};
 use super::site::{Machine, Site};
-use crate::simulator::world::{Effects, PeerCall, PeerReply, Sent};
-
-enum Packet {
-    Message(Box<Message>, Option<View>),
-    Call(PeerCall),
-    Reply(PeerReply),
-}
-
-struct Transit {
-    due: u64,
-    from: usize,
-    /// The card and the id of the sender when it connected.
-    card: Card,
-    sender: MemberId,
-    to: MemberId,
-    packet: Packet,
-}
-
-#[derive(Default)]
-pub(super) struct Links {
-    transit: Vec<Transit>,
-    /// Pairs of machines that cannot reach each other, with the step at which they can again.
-    cut: BTreeMap<(usize, usize), u64>,
-    /// Each member that has ever run, in any history: its machine follows from its id.
-    pub(super) machines: BTreeMap<MemberId, usize>,
-    /// Each id that has run in a timeline.
-    pub(super) used: BTreeSet<(urd_base::history::Timeline, MemberId)>,
-}
-
-impl Links {
-    pub(super) fn cut(&mut self, one: usize, other: usize, until: u64) {
-        self.cut.insert((one.min(other), one.max(other)), until);
-    }
-
-    pub(super) fn heal(&mut self) {
-        self.cut.clear();
-    }
-
-    pub(super) fn is_cut(&self, one: usize, other: usize, now: u64) -> bool {
-        self.cut.get(&(one.min(other), one.max(other))).is_some_and(|until| now < *until)
-    }
-}
+use crate::simulator::world::{Effects, Sent};
 
 /// The card of a machine's member, as the planted bug leaves it.
 pub(super) fn card(machine: &Machine, bug: Option<Bug>) -> Option<Card> {
@@ -84,22 +40,7 @@ pub(super) fn send(site: &mut Site, from: usize, effects: Effects) {
         site.links.transit.push(Transit { due, from, card: card.clone(), sender, to, packet });
     }
     for (sent, is_installed) in effects.verdicts {
-        report_snapshot(site, sent, sender, is_installed);
-    }
-}
-
-/// The senders of the snapshots that `machine` was receiving notice its end.
-pub(super) fn break_snapshots(site: &mut Site, machine: usize, snapshots: Vec<Sent>) {
-    let Some(to) = site.machines[machine].id() else { return };
-    for sent in snapshots {
-        report_snapshot(site, sent, to, false);
-    }
-}
-
-fn report_snapshot(site: &mut Site, sent: Sent, to: MemberId, is_installed: bool) {
-    let Some(&from) = site.links.machines.get(&MemberId(sent.from)) else { return };
-    if let Some(process) = site.machines[from].process_mut() {
-        process.push_peer(PeerEvent::SnapshotSent { to, index: sent.index, is_installed });
+        site.report_snapshot(sent, sender, is_installed);
     }
 }
 
@@ -112,7 +53,7 @@ pub(super) fn deliver(site: &mut Site) -> Result<(), Violation> {
             Some(to) => arrive(site, to, transit)?,
             None => {
                 if let Packet::Message(message, Some(_)) = &transit.packet {
-                    report_snapshot(site, Sent::by(message), transit.to, false);
+                    site.report_snapshot(Sent::by(message), transit.to, false);
                 }
             }
         }
@@ -154,7 +95,7 @@ fn connect(site: &mut Site, transit: &Transit) -> Option<usize> {
         return None;
     }
     site.machines[to].directory.record.as_mut()?.meet(sender, &transit.card);
-    site.machines[to].directory.heard.insert(sender);
+    site.machines[to].directory.met.insert(sender);
     if present.check(sender, own, &own_card).is_ok() {
         site.machines[from].directory.record.as_mut()?.meet(own, &own_card);
     }

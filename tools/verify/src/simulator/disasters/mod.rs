@@ -7,57 +7,21 @@
 //! [`checks`] has what must hold meanwhile. After the time with faults, all machines must be ready again. With `--auto-rejoin`
 //! that needs no operator, unless a majority of the disks was lost.
 //!
-//! An old copy of a directory cannot be told from its original. So its timeline may lose writes, and the other checks still hold.
+//! An old copy of a directory looks like its original. So its timeline may lose writes, and the other checks still hold.
 
 mod checks;
 mod directory;
 mod faults;
 mod links;
+mod network;
 mod operator;
 mod site;
 mod starts;
+mod steps;
 
-use std::collections::BTreeMap;
-
-pub use self::checks::{Check, Violation};
+pub use self::checks::{Bug, Check, Violation};
+pub use self::site::Counts;
 use self::site::Site;
-
-/// A bug to plant. Each is found by one check, which alone is active then.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Bug {
-    /// Members compare no cards, and one follows a leader of another history.
-    FollowAnyLeader,
-    /// Members compare no cards, and one installs a snapshot of another history.
-    InstallAnySnapshot,
-    /// Members compare no marks, and one follows a leader that has forked from an old copy.
-    IgnoreMarks,
-    /// Members record no disks, so an empty disk votes under a former id.
-    ForgetDisks,
-    /// With `--auto-rejoin`, a majority of empty founders does not wait for the others.
-    TrustSilence,
-}
-
-impl Bug {
-    pub const ALL: [Self; 5] = [
-        Self::FollowAnyLeader,
-        Self::InstallAnySnapshot,
-        Self::IgnoreMarks,
-        Self::ForgetDisks,
-        Self::TrustSilence,
-    ];
-
-    #[must_use]
-    pub fn check(self) -> Check {
-        match self {
-            Self::FollowAnyLeader | Self::IgnoreMarks => Check::Agreement,
-            Self::InstallAnySnapshot => Check::LastCopy,
-            Self::ForgetDisks | Self::TrustSilence => Check::Durability,
-        }
-    }
-}
-
-/// How often each kind of event has happened.
-pub type Counts = BTreeMap<&'static str, u64>;
 
 /// Runs one seed.
 ///
@@ -67,7 +31,7 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Result<Counts, Violation> {
     let mut site = Site::new(seed, bug);
     for _ in 0..site.steps_with_faults() {
         faults::inject(&mut site);
-        site.step()?;
+        steps::step(&mut site)?;
         operator::act(&mut site);
     }
     if bug.is_none() {

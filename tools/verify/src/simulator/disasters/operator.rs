@@ -1,4 +1,4 @@
-//! An operator who follows `docs/repair.md`.
+//! An operator who follows `docs/histories.md`.
 
 use urd_base::identity::added_member_id;
 use urd_member::admission::Role;
@@ -9,6 +9,7 @@ use super::checks::{Check, Violation};
 use super::directory::Directory;
 use super::faults::exchange;
 use super::site::{Site, State, TICK};
+use super::steps;
 
 /// Steps within which a cluster must recover, by itself or after each help of the operator.
 const PATIENCE: u64 = 400 * TICK;
@@ -116,7 +117,7 @@ fn is_ready(site: &Site, machine: usize) -> bool {
 fn is_ready_within(site: &mut Site, steps: u64) -> Result<bool, Violation> {
     let count = site.machines.len();
     for _ in 0..steps {
-        site.step()?;
+        steps::step(site)?;
         act(site);
         let has_all = |machine: usize| {
             site.machines[machine]

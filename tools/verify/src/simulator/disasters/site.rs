@@ -1,8 +1,7 @@
-//! The machines of one manifest, their clients and their clock. Time passes in steps, in which each machine acts once.
+//! The machines of one manifest, and their clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -10,21 +9,22 @@ use fastrand::Rng;
 use urd_base::history::Timeline;
 use urd_base::identity::{Identity, InitialMember, cluster_id, member_id};
 use urd_base::ids::MemberId;
-use urd_member::admission::Role;
-use urd_proto::etcdserverpb::{PutRequest, RangeRequest};
-use urd_store::command::Command;
+use urd_member::PeerEvent;
+use urd_member::admission::{Newcomer, Reply, Role, Step};
 use urd_wal::disk::memory::Survival;
 
-use super::checks::{Check, Checks, Violation};
+use super::checks::{Bug, Checks};
 use super::directory::Directory;
-use super::links::{self, Links};
-use super::starts::{self, Starting};
-use super::{Bug, Counts};
-use crate::simulator::calls::{Call, CallId, Reply};
+use super::network::Links;
+use crate::simulator::calls::CallId;
 use crate::simulator::job::Job;
-use crate::simulator::process::{End, Process};
+use crate::simulator::process::Process;
 use crate::simulator::settings::{Faults, MILLISECOND, Settings, Space};
 use crate::simulator::sites::{Odds, Sites};
+use crate::simulator::world;
+
+/// How often each kind of event has happened.
+pub type Counts = BTreeMap<&'static str, u64>;
 
 /// Steps in a heartbeat interval.
 pub(super) const TICK: u64 = 2;
@@ -34,6 +34,15 @@ pub(super) enum State {
     Down(u64),
     Starting(Box<Starting>),
     Running(Box<Running>),
+}
+
+pub(super) struct Starting {
+    pub(super) newcomer: Newcomer,
+    pub(super) step: Step,
+    /// The replies to the request of `step`. Each peer is asked at a separate step.
+    pub(super) replies: BTreeMap<usize, Reply>,
+    /// The members that the running peers of this attempt have met.
+    pub(super) met: BTreeSet<MemberId>,
 }
 
 pub(super) struct Running {
@@ -198,7 +207,7 @@ impl Site {
     pub(super) fn kill(&mut self, machine: usize, steps: u64) {
         let Machine { directory, state, .. } = &mut self.machines[machine];
         if let State::Running(running) = std::mem::replace(state, State::Down(self.now + steps)) {
-            let sender = running.process.unreported();
+            let snapshots = running.process.unreported();
             drop(running);
             directory.disk = match self.rng.choice(Survival::ALL) {
                 Some(survival) if self.rng.bool() => {
@@ -206,120 +215,15 @@ impl Site {
                 }
                 _ => directory.disk.after_kill(self.rng.u64(..)),
             };
-            links::break_snapshots(self, machine, sender);
+            let own = self.machines[machine].id().unwrap_or_default();
+            snapshots.into_iter().for_each(|sent| self.report_snapshot(sent, own, false));
         }
     }
 
-    pub(super) fn step(&mut self) -> Result<(), Violation> {
-        self.now += 1;
-        links::deliver(self)?;
-        for machine in 0..self.machines.len() {
-            match &self.machines[machine].state {
-                State::Down(until) if *until > self.now => {}
-                State::Down(_) => starts::begin(self, machine)?,
-                State::Starting(_) => starts::advance(self, machine)?,
-                State::Running(_) => self.run(machine)?,
-            }
+    pub(super) fn report_snapshot(&mut self, sent: world::Sent, to: MemberId, is_installed: bool) {
+        let Some(&from) = self.links.machines.get(&MemberId(sent.from)) else { return };
+        if let Some(process) = self.machines[from].process_mut() {
+            process.push_peer(PeerEvent::SnapshotSent { to, index: sent.index, is_installed });
         }
-        Ok(())
-    }
-
-    /// Lets a running member take calls, work on its jobs, and run its passes.
-    fn run(&mut self, machine: usize) -> Result<(), Violation> {
-        self.call(machine);
-        let clock = self.clock();
-        let Machine { directory, state: State::Running(running), .. } = &mut self.machines[machine]
-        else {
-            return Ok(());
-        };
-        let Running { process, jobs, .. } = &mut **running;
-        process.set(clock, false);
-        if self.now.is_multiple_of(TICK) {
-            process.tick(false);
-        }
-        let mut context = Context::from_waker(Waker::noop());
-        let polls = self.rng.u32(1..60);
-        jobs.retain_mut(|job| {
-            for _ in 0..polls {
-                if let Poll::Ready(event) = job.future.as_mut().poll(&mut context) {
-                    process.done(event);
-                    return false;
-                }
-            }
-            true
-        });
-        let passed = process.pass(&mut self.rng);
-        let (mut effects, results) = process.take_effects();
-        process.take_entries();
-        jobs.append(&mut effects.jobs);
-        for view in effects.views.drain(..) {
-            directory.record.iter_mut().for_each(|record| record.learn(view.members().recorded()));
-            self.checks.publish(&mut directory.hashes, &view)?;
-        }
-        links::send(self, machine, effects);
-        for (call, reply) in results.replies {
-            self.end_call(machine, call, reply)?;
-        }
-        match passed {
-            Ok(_) => Ok(()),
-            Err(End::Removed) => {
-                self.count("removed members that ended");
-                self.kill(machine, TICK);
-                self.machines[machine].directory = Directory::empty();
-                self.needs_operator = true;
-                Ok(())
-            }
-            // The server repairs itself, or ends with its data.
-            Err(End::Fatal(reason)) if self.has_old_copies && reason.contains("older copy") => {
-                self.kill(machine, 20 * TICK);
-                Ok(())
-            }
-            Err(end) => {
-                self.kill(machine, TICK);
-                self.checks.fail(Check::Recovery, format!("machine {machine} ends: {end:?}"))
-            }
-        }
-    }
-
-    /// Now and then a client puts a new key at a machine, or reads all keys.
-    fn call(&mut self, machine: usize) {
-        let State::Running(running) = &mut self.machines[machine].state else { return };
-        let id = self.now * 10 + machine as u64;
-        let (call, sent) = match self.rng.u32(..16) {
-            0 | 1 if !self.is_calm => {
-                let key = Bytes::from(format!("{:x}", self.rng.u64(..)));
-                let put = PutRequest { key: key.clone(), ..PutRequest::default() };
-                (Call::Write(Command::Put(put)), Sent::Put(key))
-            }
-            2 => {
-                let all = Bytes::from_static(&[0]);
-                let range =
-                    RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() };
-                (Call::Read(range), Sent::Read(self.checks.acknowledged(&running.process.view)))
-            }
-            _ => return,
-        };
-        running.calls.insert(id, sent);
-        running.process.call(id, "", call);
-    }
-
-    fn end_call(&mut self, machine: usize, call: CallId, reply: Reply) -> Result<(), Violation> {
-        let State::Running(running) = &mut self.machines[machine].state else { return Ok(()) };
-        match (running.calls.remove(&call), reply) {
-            (Some(Sent::Put(key)), Reply::Written(_)) => {
-                self.checks.acknowledge(&running.process.view, key)?;
-                self.count("acknowledged writes");
-            }
-            (Some(Sent::Read(expected)), Reply::Read(response)) => {
-                running.read_at = Some(self.now);
-                let found: BTreeSet<Bytes> =
-                    response.kvs.into_iter().map(|pair| pair.key).collect();
-                if let Some((timeline, count)) = expected {
-                    self.checks.read(timeline, count, &found)?;
-                }
-            }
-            _ => {}
-        }
-        Ok(())
     }
 }

@@ -10,29 +10,19 @@ use urd_base::ids::MemberId;
 use urd_base::version::UNDERSTOOD;
 use urd_member::admission::rejoin::{Change, Leader, RejoinRequest};
 use urd_member::admission::{
-    Admitted, DiskRecord, Marks, Newcomer, Plan, Reply, Request, Response, Role, Running, Step,
+    Admitted, DiskRecord, Marks, Newcomer, Plan, Request, Response, Role, Running, Step,
 };
 use urd_store::command::Command;
 
-use super::Bug;
-use super::checks::{Check, Violation};
+use super::checks::{Bug, Check, Violation};
 use super::directory::Membership;
 use super::links;
-use super::site::{self, Site, State, TICK};
+use super::site::{self, Site, Starting, State, TICK};
 use crate::simulator::member::drive;
 use crate::simulator::process::Process;
 
 /// One in so many steps of a start is its last.
 const KILL_ODDS: u32 = 60;
-
-pub(super) struct Starting {
-    newcomer: Newcomer,
-    pub(super) step: Step,
-    /// The replies to the request of `step`. Each peer is asked at a step of its own.
-    replies: BTreeMap<usize, Reply>,
-    /// The members that the running peers of this attempt have heard.
-    heard: BTreeSet<MemberId>,
-}
 
 pub(super) fn begin(site: &mut Site, machine: usize) -> Result<(), Violation> {
     let random = site.rng.u64(..);
@@ -52,7 +42,7 @@ pub(super) fn begin(site: &mut Site, machine: usize) -> Result<(), Violation> {
     };
     let mut newcomer = Newcomer::new(plan, record, site.rng.u64(..));
     let step = newcomer.begin();
-    let starting = Starting { newcomer, step, replies: BTreeMap::new(), heard: BTreeSet::new() };
+    let starting = Starting { newcomer, step, replies: BTreeMap::new(), met: BTreeSet::new() };
     site.machines[machine].state = State::Starting(Box::new(starting));
     site.machines[machine].forces = false;
     Ok(())
@@ -115,7 +105,7 @@ fn ask(
     request: &Request,
 ) {
     if starting.replies.is_empty() && *request == Request::Status {
-        starting.heard.clear();
+        starting.met.clear();
     }
     for (nth, urls) in peers.iter().enumerate() {
         if starting.replies.contains_key(&nth) || site.rng.u32(..4) == 0 {
@@ -132,7 +122,7 @@ fn ask(
             _ => Err("no answer".to_owned()),
         };
         if let (Some(peer), Ok(Response::Running(_))) = (peer, &reply) {
-            starting.heard.extend(&site.machines[peer].directory.heard);
+            starting.met.extend(&site.machines[peer].directory.met);
         }
         starting.replies.insert(nth, reply);
     }
@@ -211,7 +201,7 @@ fn admit(
     if let Some(timeline) = timeline
         && site.links.used.contains(&(timeline, own))
         && !site.manifest.rejoins
-        && !starting.heard.contains(&own)
+        && !starting.met.contains(&own)
         && site.bug.is_none()
     {
         site.count("disks that nobody could know");

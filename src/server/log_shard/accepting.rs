@@ -1,0 +1,82 @@
+//! Accepts the connections of clients and probes, and hands each to a shard.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use futures_lite::future::pending;
+use urd_base::limits;
+use urd_runtime::{self as runtime, Task};
+
+use crate::net::{ListenerOptions, accept};
+use crate::rpc::Scope;
+use crate::server::listeners::listen::{Listeners, Listening};
+use crate::server::mesh::ToShard;
+use crate::server::mesh::port::Port;
+use crate::server::shard::Shared;
+
+/// The tasks that accept connections. Dropping this stops them.
+pub struct Accepting {
+    ports: Rc<[Port]>,
+    shared: Arc<Shared>,
+    /// The clients' listeners, until the member is ready.
+    clients: RefCell<Vec<Listening>>,
+    /// The task that serves their addresses meanwhile, if the member refuses another one.
+    apart: RefCell<Option<Task<()>>>,
+    tasks: RefCell<Vec<Task<()>>>,
+}
+
+impl Accepting {
+    /// Accepts the connections for metrics and probes. Those of clients wait in the backlog.
+    pub fn start(listeners: Listeners, ports: &Rc<[Port]>, shared: &Arc<Shared>) -> Self {
+        Self {
+            tasks: RefCell::new(spawn(listeners.metrics, ports, shared)),
+            apart: RefCell::new(Some(spawn_apart(&listeners.clients, ports, shared))),
+            clients: RefCell::new(listeners.clients),
+            ports: Rc::clone(ports),
+            shared: Arc::clone(shared),
+        }
+    }
+
+    pub fn admit_clients(&self) {
+        self.apart.take();
+        let tasks = spawn(self.clients.take(), &self.ports, &self.shared);
+        self.tasks.borrow_mut().extend(tasks);
+    }
+
+    pub fn end(&self) {
+        self.apart.take();
+        self.tasks.take();
+    }
+}
+
+fn spawn(listeners: Vec<Listening>, ports: &Rc<[Port]>, shared: &Arc<Shared>) -> Vec<Task<()>> {
+    let accepting = listeners.into_iter().map(|(bound, options)| {
+        let ports = Rc::clone(ports);
+        let shared = Arc::clone(shared);
+        runtime::spawn_local(accept(bound.listen(), move |accepted| {
+            let port =
+                ports.get(shared.placement.place()).expect("invariant: every shard has a port");
+            port.post(ToShard::Connection(accepted, options.clone()));
+        }))
+    });
+    accepting.collect()
+}
+
+/// Serves the console and the probes at the clients' addresses, once this member refuses another one. Such a member may never be
+/// ready, and an operator must see why.
+fn spawn_apart(listeners: &[Listening], ports: &Rc<[Port]>, shared: &Arc<Shared>) -> Task<()> {
+    let copy = |(bound, options): &Listening| {
+        Some((bound.try_clone().ok()?, ListenerOptions { scope: Scope::Apart, ..options.clone() }))
+    };
+    let listeners = listeners.iter().filter_map(copy).collect();
+    let ports = Rc::clone(ports);
+    let shared = Arc::clone(shared);
+    runtime::spawn_local(async move {
+        while shared.metrics.conflicts.get().is_empty() {
+            runtime::sleep(limits::PEER_RETRY_MAX).await;
+        }
+        let _accepting = spawn(listeners, &ports, &shared);
+        pending().await
+    })
+}

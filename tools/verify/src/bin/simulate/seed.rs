@@ -1,0 +1,8 @@
+//! The seed of each thread, for the message of a panic.
+
+use std::cell::Cell;
+
+thread_local! {
+    /// The seed that this thread runs.
+    pub(crate) static SEED: Cell<u64> = const { Cell::new(0) };
+}

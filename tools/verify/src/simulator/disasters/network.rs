@@ -1,0 +1,52 @@
+//! The links between machines, and the packets on them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft::eraftpb::Message;
+use urd_base::history::Timeline;
+use urd_base::ids::MemberId;
+use urd_member::admission::Card;
+use urd_store::View;
+
+use crate::simulator::world::{PeerCall, PeerReply};
+
+pub(super) enum Packet {
+    Message(Box<Message>, Option<View>),
+    Call(PeerCall),
+    Reply(PeerReply),
+}
+
+pub(super) struct Transit {
+    pub(super) due: u64,
+    pub(super) from: usize,
+    /// The card and the id of the sender when it connected.
+    pub(super) card: Card,
+    pub(super) sender: MemberId,
+    pub(super) to: MemberId,
+    pub(super) packet: Packet,
+}
+
+#[derive(Default)]
+pub(super) struct Links {
+    pub(super) transit: Vec<Transit>,
+    /// Pairs of machines that cannot reach each other, with the step at which they can again.
+    cut: BTreeMap<(usize, usize), u64>,
+    /// Each member that has ever run, in any history: its machine follows from its id.
+    pub(super) machines: BTreeMap<MemberId, usize>,
+    /// Each id that has run in a timeline.
+    pub(super) used: BTreeSet<(Timeline, MemberId)>,
+}
+
+impl Links {
+    pub(super) fn cut(&mut self, one: usize, other: usize, until: u64) {
+        self.cut.insert((one.min(other), one.max(other)), until);
+    }
+
+    pub(super) fn heal(&mut self) {
+        self.cut.clear();
+    }
+
+    pub(super) fn is_cut(&self, one: usize, other: usize, now: u64) -> bool {
+        self.cut.get(&(one.min(other), one.max(other))).is_some_and(|until| now < *until)
+    }
+}

@@ -1,0 +1,127 @@
+//! Time passes in steps, in which each machine acts once, and clients send requests.
+
+use std::collections::BTreeSet;
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use urd_proto::etcdserverpb::{PutRequest, RangeRequest};
+use urd_store::command::Command;
+
+use super::checks::{Check, Violation};
+use super::directory::Directory;
+use super::site::{Machine, Running, Sent, Site, State, TICK};
+use super::{links, starts};
+use crate::simulator::calls::{Call, CallId, Reply};
+use crate::simulator::process::End;
+
+pub(super) fn step(site: &mut Site) -> Result<(), Violation> {
+    site.now += 1;
+    links::deliver(site)?;
+    for machine in 0..site.machines.len() {
+        match &site.machines[machine].state {
+            State::Down(until) if *until > site.now => {}
+            State::Down(_) => starts::begin(site, machine)?,
+            State::Starting(_) => starts::advance(site, machine)?,
+            State::Running(_) => run(site, machine)?,
+        }
+    }
+    Ok(())
+}
+
+/// Lets a running member take calls, work on its jobs, and run its passes.
+fn run(site: &mut Site, machine: usize) -> Result<(), Violation> {
+    call(site, machine);
+    let clock = site.clock();
+    let Machine { directory, state: State::Running(running), .. } = &mut site.machines[machine]
+    else {
+        return Ok(());
+    };
+    let Running { process, jobs, .. } = &mut **running;
+    process.set(clock, false);
+    if site.now.is_multiple_of(TICK) {
+        process.tick(false);
+    }
+    let mut context = Context::from_waker(Waker::noop());
+    let polls = site.rng.u32(1..60);
+    jobs.retain_mut(|job| {
+        for _ in 0..polls {
+            if let Poll::Ready(event) = job.future.as_mut().poll(&mut context) {
+                process.done(event);
+                return false;
+            }
+        }
+        true
+    });
+    let passed = process.pass(&mut site.rng);
+    let (mut effects, results) = process.take_effects();
+    process.take_entries();
+    jobs.append(&mut effects.jobs);
+    for view in effects.views.drain(..) {
+        directory.record.iter_mut().for_each(|record| record.learn(view.members().recorded()));
+        site.checks.publish(&mut directory.hashes, &view)?;
+    }
+    links::send(site, machine, effects);
+    for (call, reply) in results.replies {
+        end_call(site, machine, call, reply)?;
+    }
+    match passed {
+        Ok(_) => Ok(()),
+        Err(End::Removed) => {
+            site.count("removed members that ended");
+            site.kill(machine, TICK);
+            site.machines[machine].directory = Directory::empty();
+            site.needs_operator = true;
+            Ok(())
+        }
+        // The server repairs itself, or ends with its data.
+        Err(End::Fatal(reason)) if site.has_old_copies && reason.contains("older copy") => {
+            site.kill(machine, 20 * TICK);
+            Ok(())
+        }
+        Err(end) => {
+            site.kill(machine, TICK);
+            site.checks.fail(Check::Recovery, format!("machine {machine} ends: {end:?}"))
+        }
+    }
+}
+
+/// Now and then a client puts a new key at a machine, or reads all keys.
+fn call(site: &mut Site, machine: usize) {
+    let State::Running(running) = &mut site.machines[machine].state else { return };
+    let id = site.now * 10 + machine as u64;
+    let (call, sent) = match site.rng.u32(..16) {
+        0 | 1 if !site.is_calm => {
+            let key = Bytes::from(format!("{:x}", site.rng.u64(..)));
+            let put = PutRequest { key: key.clone(), ..PutRequest::default() };
+            (Call::Write(Command::Put(put)), Sent::Put(key))
+        }
+        2 => {
+            let all = Bytes::from_static(&[0]);
+            let range =
+                RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() };
+            (Call::Read(range), Sent::Read(site.checks.acknowledged(&running.process.view)))
+        }
+        _ => return,
+    };
+    running.calls.insert(id, sent);
+    running.process.call(id, "", call);
+}
+
+fn end_call(site: &mut Site, machine: usize, call: CallId, reply: Reply) -> Result<(), Violation> {
+    let State::Running(running) = &mut site.machines[machine].state else { return Ok(()) };
+    match (running.calls.remove(&call), reply) {
+        (Some(Sent::Put(key)), Reply::Written(_)) => {
+            site.checks.acknowledge(&running.process.view, key)?;
+            site.count("acknowledged writes");
+        }
+        (Some(Sent::Read(expected)), Reply::Read(response)) => {
+            running.read_at = Some(site.now);
+            let found: BTreeSet<Bytes> = response.kvs.into_iter().map(|pair| pair.key).collect();
+            if let Some((timeline, count)) = expected {
+                site.checks.read(timeline, count, &found)?;
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
