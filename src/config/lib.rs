@@ -249,14 +249,14 @@ impl Config {
         i64::try_from(milliseconds.div_ceil(1000)).unwrap_or(i64::MAX)
     }
 
-    /// The subdirectory `member/urd` of the data directory, which has the member's files.
+    /// The subdirectory `member/snap/urd` of the data directory, which has the member's files except its log.
     pub fn state_dir(&self) -> PathBuf {
         state_dir(&self.data_dir)
     }
 
     /// The directory of the write-ahead log.
     pub fn log_dir(&self) -> PathBuf {
-        log_dir(&self.state_dir(), self.wal_dir.as_deref())
+        log_dir(&self.data_dir, self.wal_dir.as_deref())
     }
 
     /// The directory of the storage engine's files.
@@ -320,14 +320,19 @@ impl fmt::Display for InitialCluster {
 /// The directory in `--data-dir` with the whole state of a member, as in etcd.
 pub const MEMBER: &str = "member";
 
-/// The directory with a member's files, for the value of `--data-dir`.
-pub fn state_dir(data_dir: &Path) -> PathBuf {
-    data_dir.join(MEMBER).join("urd")
+/// The directory that has all of a member but its log, as in etcd, for the value of `--data-dir`.
+pub fn snap_dir(data_dir: &Path) -> PathBuf {
+    data_dir.join(MEMBER).join("snap")
 }
 
-/// The directory of the write-ahead log, for a [`state_dir`] and the value of `--wal-dir`.
-pub fn log_dir(state_dir: &Path, wal_dir: Option<&Path>) -> PathBuf {
-    wal_dir.map_or_else(|| state_dir.join("wal"), Path::to_owned)
+/// The directory with Urd's files in the [`snap_dir`], for the value of `--data-dir`.
+pub fn state_dir(data_dir: &Path) -> PathBuf {
+    snap_dir(data_dir).join("urd")
+}
+
+/// The directory of the write-ahead log, for the values of `--data-dir` and `--wal-dir`.
+pub fn log_dir(data_dir: &Path, wal_dir: Option<&Path>) -> PathBuf {
+    wal_dir.map_or_else(|| data_dir.join(MEMBER).join("wal"), Path::to_owned)
 }
 
 /// The directory of the storage engine's files, for a [`state_dir`].

@@ -74,7 +74,7 @@ fn defaults_are_etcds() {
     assert_eq!(config.name, "default");
     assert_eq!(config.data_dir, Path::new("default.urd"));
     assert_eq!(config.wal_dir, None);
-    assert_eq!(config.log_dir(), Path::new("default.urd/member/urd/wal"));
+    assert_eq!(config.log_dir(), Path::new("default.urd/member/wal"));
     assert_eq!(texts(&config.listen_client_urls), ["http://localhost:2379"]);
     assert_eq!(
         config.listen_client_urls[0].address(),

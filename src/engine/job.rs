@@ -7,8 +7,8 @@
 //! 3. Rename it over the one before, and sync the directory.
 //! 4. Delete the files that only earlier manifests list.
 //!
-//! A crash leaves one of the two manifests, with all its files. The results of all other jobs become durable with the next
-//! checkpoint, because they may depend on changes that only the log has until then.
+//! A failure in step 1 or 2 removes the new files. A crash leaves one of the two manifests, with all its files. The results of
+//! all other jobs become durable with the next checkpoint, because they may depend on changes that only the log has until then.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -81,14 +81,14 @@ impl Job {
                 Work::Output(output) => {
                     done.files.push(directory::write(disk, output, &is_canceled).await?)
                 }
-                Work::Checkpoint { outputs, mut manifest, name, obsolete } => {
-                    for output in outputs {
-                        let (output, blob) = directory::write(disk, output, &is_canceled).await?;
-                        manifest.add(output.role, blob.file().expect("invariant: it is a file"));
-                        done.files.push((output, blob));
-                    }
+                Work::Checkpoint { outputs, manifest, name, obsolete } => {
                     let draft = format!("{name}.new");
-                    directory::write_draft(disk, &draft, manifest).await?;
+                    let files = &mut done.files;
+                    let written = write_all(disk, outputs, manifest, &draft, &is_canceled, files);
+                    if let Err(failure) = written.await {
+                        discard(disk, &draft, files).await?;
+                        return Err(failure);
+                    }
                     directory::commit(disk, &draft, name).await?;
                     for (role, id) in obsolete {
                         directory::retire(disk, &role.file_name(id.number)).await?;
@@ -115,6 +115,39 @@ impl Job {
         };
         Done { kind, number, files: Vec::new(), compacted, result }
     }
+}
+
+/// Writes the files of a checkpoint, and its manifest under the name `draft`. Adds each complete file to `files`.
+async fn write_all<D: Disk>(
+    disk: &D,
+    outputs: Vec<Output>,
+    mut manifest: Manifest,
+    draft: &str,
+    is_canceled: &AtomicBool,
+    files: &mut Vec<(Output, Blob)>,
+) -> Result<(), Failure> {
+    for output in outputs {
+        let (output, blob) = directory::write(disk, output, is_canceled).await?;
+        manifest.add(output.role, blob.file().expect("invariant: it is a file"));
+        files.push((output, blob));
+    }
+    directory::write_draft(disk, draft, manifest).await
+}
+
+/// Removes the files of a checkpoint that has failed before its rename. Otherwise each retry on a full disk would take more of
+/// the space that the next one needs.
+async fn discard<D: Disk>(
+    disk: &D,
+    draft: &str,
+    files: &mut Vec<(Output, Blob)>,
+) -> Result<(), Failure> {
+    directory::remove(disk, draft).await?;
+    while let Some((output, blob)) = files.pop() {
+        // A mapped file keeps its blocks.
+        drop(blob);
+        directory::remove(disk, &output.role.file_name(output.number)).await?;
+    }
+    Ok(())
 }
 
 impl Done {

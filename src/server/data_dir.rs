@@ -1,15 +1,16 @@
 //! The data directory: its locks, the member's identity, and the known end of its log ([`log_end`]).
 //!
-//! All files of a member are in `member/urd`, except for a log in `--wal-dir` (`log_owner`). Earlier releases have them in the
-//! data directory itself (`flat`). Beside `urd`, `member` has the paths that scripts know from etcd (`etcd_paths`).
+//! As in etcd, a member is two directories. `member/wal` or `--wal-dir` has its log. `member/snap` has all else, in the *state
+//! directory* `member/snap/urd`, and what scripts know from etcd (`etcd_paths`). A token pairs the two ([`log_owner`]). Earlier
+//! releases have other layouts (`flat`, `nested`), which a start converts.
 //!
 //! A running server holds these locks (flock), which the kernel releases when the process ends:
 //!
 //! | lock | excludes |
 //! |---|---|
 //! | the data directory, and `--wal-dir` | other servers, also before `member` exists |
-//! | `member/urd/LOCK` | servers on other machines: NFS locks directories only locally |
-//! | `LOCK`, if it exists | earlier releases |
+//! | `member/snap/urd/LOCK` | servers on other machines: NFS locks directories only locally |
+//! | `LOCK` and `member/urd/LOCK`, if they exist | earlier releases |
 //!
 //! `identity.json` is written once, before the log. Later starts use its ids, not the flags, since the log belongs to these ids.
 //! In a new cluster it also has the first members, with which the store begins ([`bootstrap`](super::start::bootstrap)).
@@ -19,8 +20,11 @@ pub(super) mod etcd_paths;
 mod files;
 pub(super) mod flat;
 mod identity;
+mod layout;
 pub mod log_end;
+pub(super) mod log_move;
 pub mod log_owner;
+pub(super) mod nested;
 
 use std::fs::{self, File};
 use std::io;
@@ -28,14 +32,17 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
-use urd_config::state_dir;
+use urd_config::{log_dir, state_dir};
 
 pub use self::error::DataDirError;
 pub(super) use self::error::{io_error, listed};
-pub(super) use self::files::{MIGRATED, has_log, is_of_log, make_private, names, replace, sync};
-pub(super) use self::flat::Layout;
+pub(super) use self::files::{
+    MEMBERS, MIGRATED, has_log, is_of_log, is_same, make_private, names, remove, rename, replace,
+    sync,
+};
 pub(super) use self::identity::{IDENTITY, store as store_identity};
 pub use self::identity::{StoredIdentity, refuse_first_release};
+pub(super) use self::layout::{Layout, has_member};
 pub use urd_store::storage::CHECKPOINT_FILE;
 
 pub(super) const LOCK: &str = "LOCK";
@@ -73,7 +80,7 @@ impl DataDir {
         let data_dir = Self::locked(path, is_shared)?;
         match data_dir.layout {
             Layout::Moving => Err(DataDirError::Moving(path.to_owned())),
-            Layout::Current | Layout::Flat => Ok(data_dir),
+            Layout::Current | Layout::Nested | Layout::Flat => Ok(data_dir),
         }
     }
 
@@ -82,7 +89,7 @@ impl DataDir {
         let mut data_dir = Self { path: path.to_owned(), layout, is_shared, locks };
         data_dir.lock_directory(path)?;
         // Lock only the lock files that exist: a copy of a data directory may have none.
-        for directory in [path, &state_dir(path)] {
+        for directory in [path, &nested::directory(path), &state_dir(path)] {
             if directory.join(LOCK).is_file() {
                 data_dir.lock_file(directory)?;
             }
@@ -101,7 +108,7 @@ impl DataDir {
         }
     }
 
-    /// Locks `member/urd`, which has been created since the data directory was opened.
+    /// Locks the state directory, which has been created since the data directory was opened.
     pub(super) fn lock_member(&mut self) -> Result<(), DataDirError> {
         self.lock_file(&state_dir(&self.path))
     }
@@ -133,31 +140,86 @@ impl DataDir {
         Ok(())
     }
 
-    pub(super) fn layout(&self) -> Layout {
-        self.layout
+    /// Finds out again where the member's files are, after they were moved.
+    pub(super) fn update_layout(&mut self) -> Result<Layout, DataDirError> {
+        self.layout = Layout::of(&self.path)?;
+        Ok(self.layout)
     }
 
-    /// The directory with the member's identity, `tree`, and `wal`.
+    /// Whether the member's files are where an earlier release has them.
+    pub fn is_of_earlier_release(&self) -> bool {
+        self.layout != Layout::Current
+    }
+
+    /// The directory with the member's identity and `tree`.
     pub fn state_dir(&self) -> PathBuf {
-        if self.layout == Layout::Flat { self.path.clone() } else { state_dir(&self.path) }
+        self.layout.state_dir(&self.path)
     }
 
-    /// Moves the files of an earlier release to `member/urd`, or continues an interrupted move.
-    pub(super) fn move_to_member(&mut self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
+    /// The directory of the member's log, for the value of `--wal-dir`.
+    pub fn log_dir(&self, wal_dir: Option<&Path>) -> PathBuf {
+        let packed = log_move::packed(&self.state_dir());
+        if wal_dir.is_none() && (self.is_of_earlier_release() || packed.exists()) {
+            return packed;
+        }
+        log_dir(&self.path, wal_dir)
+    }
+
+    /// Checks that the directory of the log is there, and belongs to the member. It may have lost all its segments.
+    ///
+    /// # Errors
+    /// The member has had a log, and that directory has no trace of it. Or it has files of another member, timeline or time.
+    pub fn check_log(&self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
+        let state = self.state_dir();
+        let log = self.log_dir(wal_dir);
+        log_owner::check(&state, &log)?;
+        if log_owner::has_had_log(&state) && !log_owner::is_paired(&state, &log) {
+            return self.check_segments(wal_dir);
+        }
+        Ok(())
+    }
+
+    /// Fails if the directory of the log has no segment. Opening the log reports a directory that cannot be read.
+    pub(super) fn check_segments(&self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
+        let directory = self.log_dir(wal_dir);
+        let is_unreadable =
+            fs::read_dir(&directory).is_err_and(|error| error.kind() != io::ErrorKind::NotFound);
+        if is_unreadable || has_log(&directory) {
+            return Ok(());
+        }
+        let other = Some(self.log_dir(None)).filter(|default| has_log(default));
+        Err(DataDirError::NoLog { directory, other })
+    }
+
+    /// Moves the files of an earlier release to the state directory, or continues an interrupted move. The log is packed then.
+    pub(super) fn move_files(&mut self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
         let path = self.path.clone();
-        self.lock_file(&path)?;
-        flat::move_files(&path, wal_dir)?;
+        if self.layout != Layout::Nested {
+            self.lock_file(&path)?;
+            flat::move_files(&path, wal_dir)?;
+        }
+        flat::unlink(&path)?;
+        nested::move_files(&path)?;
         self.layout = Layout::Current;
         tracing::info!(to = ?self.state_dir(), "moved the files of an earlier release");
         self.lock_member()
     }
 
-    /// Creates the links through which earlier releases can use a data directory whose files were moved to `member/urd`.
-    pub(super) fn link_flat(&self) {
-        if let Err(error) = flat::link(&self.path) {
-            let path = self.path.display();
-            tracing::warn!(%error, "cannot create links in {path}: earlier releases refuse it");
+    /// Moves the member's files to where earlier releases find them. The next start of this release moves them again.
+    ///
+    /// # Errors
+    /// A file cannot be moved. This release still opens the directory, and the call can be repeated.
+    pub fn move_back(&mut self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
+        if self.layout == Layout::Current {
+            nested::move_back(&self.path, wal_dir)?;
+            self.layout = Layout::Nested;
         }
+        if self.layout == Layout::Nested {
+            nested::link_back(&self.path)?;
+            let failed = |source| io_error("create links in", &self.path, source);
+            flat::link(&self.path).map_err(failed)?;
+        }
+        Ok(())
     }
 
     /// Writes `identity.json` at a member's first start.

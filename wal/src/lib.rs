@@ -66,6 +66,7 @@ pub mod disk;
 mod error;
 mod format;
 mod index;
+mod known_end;
 mod log;
 mod options;
 mod recover;
@@ -79,12 +80,13 @@ pub use error::{
     WriteError, is_full,
 };
 pub use format::{HARD_STATE_BYTES_MAX, Position, SegmentId};
+pub use known_end::KnownEnd;
 pub use log::check::Checked;
 pub use log::offline::Offline;
 pub use log::read::Entries;
 pub use log::{Log, Recovered, Waiting, Write};
 pub use options::Options;
-pub use segment::{Prepare, Prepared};
+pub use segment::{OWNER_PREFIX, OWNER_SUFFIX, Prepare, Prepared, is_owner_file};
 pub use writer::{Completed, ENTRY_BYTES, Entry, WriteNumber};
 
 #[cfg(test)]

@@ -25,6 +25,7 @@ use crate::disk::{Disk, File};
 use crate::error::{AppendError, CloseError, FileError, OpenError, WriteError};
 use crate::format::{self, HARD_STATE_BYTES_MAX, Position, SegmentHeader, SegmentId, Start};
 use crate::index::Index;
+use crate::known_end::KnownEnd;
 use crate::options::{self, Options};
 use crate::recover::{self, Scan};
 use crate::scan::SegmentScan;
@@ -175,12 +176,11 @@ impl<D: Disk> Log<D> {
     pub async fn open_reaching(
         disk: D,
         options: Options,
-        known_end: Position,
+        known_end: impl Into<KnownEnd>,
     ) -> Result<(Log<D>, Recovered), OpenError> {
         options.check(disk.block_bytes())?;
-        let (scan, warnings) = recover::examine(&disk).await?;
+        let (scan, warnings) = recover::examine(&disk, known_end.into()).await?;
         let warnings = [disk.warnings(), warnings].concat();
-        recover::check_end(&disk, &scan, known_end)?;
         let id_next = recover::repair(&disk, &scan).await?;
         let mut log = Log::from_repaired(disk, options, scan, id_next);
         log.begin().await?;

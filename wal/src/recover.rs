@@ -26,6 +26,7 @@ use crate::disk::{Disk, File, Listed, ReadDisk};
 use crate::error::{Damage, FileError, LostEnd, OpenError, failed};
 use crate::format::{self, HeaderFault, Position, SegmentHeader, SegmentId};
 use crate::index::{Index, Location};
+use crate::known_end::KnownEnd;
 use crate::scan::{self, Event, RunEnd, SegmentScan, SyncMarker};
 use crate::segment::{self, Keep, Name};
 
@@ -54,6 +55,22 @@ impl Scan {
 
     fn place(&self) -> RunEnd {
         self.chain.last().map_or(RunEnd::Blank, |tail| tail.place)
+    }
+
+    /// Whether the log's last segment ends with a whole write, and a later segment continues from a later place in it. A copy has
+    /// that form if it read the first of the two before the writer had filled it.
+    fn was_copied_before_a_roll(&self) -> bool {
+        let link = self.later.first().and_then(|next| next.link);
+        let Some((tail, link)) = self.chain.last().zip(link) else { return false };
+        matches!(tail.place, RunEnd::Blank | RunEnd::Leftover)
+            && tail.marker_after.is_none()
+            && link.after.segment == tail.id()
+            && link.after.offset > tail.end()
+    }
+
+    fn has_file(&self, id: SegmentId) -> bool {
+        self.chain.iter().chain(&self.later).any(|segment| segment.id() == id)
+            || self.unused.contains(&segment::segment_name(id))
     }
 
     /// Classifies the next scanned segment for good: it continues the log, comes after a gap or damage, or is unused. A segment
@@ -325,8 +342,11 @@ fn scan_segment<D: ReadDisk>(
     Ok(scan::scan(map.as_ref(), header))
 }
 
-/// Scans the files and decides whether the log can be opened. Returns the scan, and warnings for the operator.
-pub(crate) async fn examine<D: ReadDisk>(disk: &D) -> Result<(Scan, Vec<String>), OpenError> {
+/// Scans the files, and decides whether the log can be opened and reaches `known_end`. Returns the scan, and warnings.
+pub(crate) async fn examine<D: ReadDisk>(
+    disk: &D,
+    known_end: KnownEnd,
+) -> Result<(Scan, Vec<String>), OpenError> {
     let scan = scan(disk).await?;
     let (case, marker) = case(&scan);
     let mut warnings = Vec::new();
@@ -337,17 +357,46 @@ pub(crate) async fn examine<D: ReadDisk>(disk: &D) -> Result<(Scan, Vec<String>)
                 (damage(disk, &scan, None), case.row().why);
             warnings.push(format!("{file}: cut at offset {offset}: found {found}: {why}"));
         }
+        Verdict::Damaged if known_end.is_of_live_copy && scan.was_copied_before_a_roll() => {
+            warnings.push(copy_warning(disk, &scan));
+        }
         Verdict::Damaged => return Err(damage(disk, &scan, marker).into()),
         Verdict::Contradiction | Verdict::Impossible => {
             return Err(damage(disk, &scan, None).into());
         }
     }
-    // Do not warn about hidden files and `lost+found`.
-    let is_plain = |name: &&String| !name.starts_with('.') && **name != "lost+found";
+    if let Err(lost) = check_end(disk, &scan, known_end.position) {
+        if !is_end_of_live_copy(&scan, known_end) {
+            return Err(lost.into());
+        }
+        warnings.push(copy_warning(disk, &scan));
+        warnings.dedup();
+    }
+    // Do not warn about hidden files, `lost+found` and the owner's file.
+    let is_plain = |name: &&String| {
+        !name.starts_with('.') && **name != "lost+found" && !segment::is_owner_file(name)
+    };
     for name in scan.unknown.iter().filter(is_plain) {
         warnings.push(format!("{}: not a file of the log, left alone", disk.path(name)));
     }
     Ok((scan, warnings))
+}
+
+/// Whether a log that ends before `known_end` is a complete copy, which read the record later than the segments. It must have
+/// the file that the record names, end there or in the segment before, and end with a whole write.
+fn is_end_of_live_copy(scan: &Scan, known_end: KnownEnd) -> bool {
+    let known = known_end.position.segment;
+    known_end.is_of_live_copy
+        && !scan.chain.is_empty()
+        && scan.place() != RunEnd::Torn
+        && scan.has_file(known)
+        && scan.end().segment.0.saturating_add(1) >= known.0
+}
+
+fn copy_warning<D: ReadDisk>(disk: &D, scan: &Scan) -> String {
+    let file = disk.path(&segment::segment_name(scan.end().segment));
+    let last = scan.index.last();
+    format!("{file}: copied while it was written: the copy has the entries up to {last}")
 }
 
 /// Fails if the valid log ends before `known`, a position that was durable once.

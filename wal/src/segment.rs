@@ -37,6 +37,16 @@ const SEGMENT_SUFFIX: &str = ".segment";
 const SPARE_SUFFIX: &str = ".spare";
 const FILL_SUFFIX: &str = ".fill";
 
+/// The beginning of the name of a file in which the log's owner marks the directory as its own. The log ignores that file.
+pub const OWNER_PREFIX: &str = "urd-";
+/// The end of the name that begins with [`OWNER_PREFIX`].
+pub const OWNER_SUFFIX: &str = ".wal";
+
+/// Whether `name` begins with [`OWNER_PREFIX`] and ends with [`OWNER_SUFFIX`].
+pub fn is_owner_file(name: &str) -> bool {
+    name.starts_with(OWNER_PREFIX) && name.ends_with(OWNER_SUFFIX)
+}
+
 /// Size of each write that fills a new segment with zeros. It is small, to delay a concurrent log write by under a millisecond.
 const FILL_CHUNK_BYTES: u32 = 256 << 10;
 

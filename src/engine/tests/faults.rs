@@ -116,6 +116,29 @@ fn a_full_disk_loses_nothing() {
 }
 
 #[test]
+fn a_checkpoint_that_meets_a_full_disk_leaves_no_files() {
+    let disk = MemoryDisk::new(512);
+    let random = &mut Rng::with_seed(3);
+    let mut engine = block_on(crate::open(&disk)).unwrap();
+    let mut model = Model::default();
+    (0..50).for_each(|_| model.change(&mut engine, random, KEYS));
+    let before = disk.names();
+    let wanted = Wanted { checkpoint: true, ..Wanted::default() };
+    for pages in 0.. {
+        disk.set_capacity(pages * 4096);
+        match block_on(engine.settle(&disk, wanted)) {
+            Err(Failure::Full { .. }) => assert_eq!(disk.names(), before, "with {pages} pages"),
+            settled => {
+                settled.unwrap();
+                assert!(pages > 2, "no attempt has failed after its first file");
+                break;
+            }
+        }
+    }
+    model.compare(&block_on(crate::open(&disk)).unwrap(), random, KEYS);
+}
+
+#[test]
 fn a_flipped_bit_is_found_and_never_copied() {
     let (disk, random) = (MemoryDisk::new(512), &mut Rng::with_seed(5));
     let ([model, _], _) = until_crash(&disk, 5);

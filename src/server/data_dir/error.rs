@@ -28,24 +28,43 @@ pub enum DataDirError {
     )]
     Identity { path: PathBuf, what: String },
     #[error(
-        "{0} holds a member's log or checkpoint, but the data directory has no identity.json for it: restore that from a \
-         backup, or move these files away"
+        "{0} holds a member's log or checkpoint, but member/snap has no identity.json for it. A member is `snap` and `wal` \
+         together: put both back from the same backup, or move these files away to begin without data"
     )]
     LogWithoutIdentity(PathBuf),
     #[error(
-        "{} holds no log, but a member was started with this data directory: {}. If the log is lost, restore both \
-         directories from a backup, or remove the member from its cluster and add it again with empty ones",
+        "{0} is only a link, and the member's files are missing. A backup of release 0.2.0 needs member/urd, and a later one \
+         member/snap/urd. Put the whole backup in place, or remove member/snap and member/wal to begin without data"
+    )]
+    OnlyLink(PathBuf),
+    #[error(
+        "{} holds no log, but a member was started with this data directory: {}. A member is `snap` and `wal` together. If the \
+         log is lost, put both back from the same backup, or remove the member from its cluster and add it again without either",
         directory.display(),
         where_else(other)
     )]
     NoLog { directory: PathBuf, other: Option<PathBuf> },
     #[error(
-        "{} marks the log of another member than the one in {}: give the --wal-dir of that member, or put its log back (a \
-         start without `member` moves it to .replaced-TIME there). If the log is the right one, remove this file",
+        "{} marks the log of another member, restore or start than that of {}: take `snap` and `wal` from the same copy, or give \
+         this member's --wal-dir (a log that was set aside is in .replaced-TIME there). If the log is the right one, remove \
+         this file",
         owner.display(),
         state.display()
     )]
     OtherLog { owner: PathBuf, state: PathBuf },
+    #[error(
+        "a copy was laid over other files of a member: {} and {} are of different starts. Remove member/snap and member/wal (or \
+         the log in --wal-dir), and copy again",
+        first.display(),
+        second.display()
+    )]
+    Overlaid { first: PathBuf, second: PathBuf },
+    #[error(
+        "the copy is incomplete: the files in {} were copied from a member that was running, or had not stopped in good order. \
+         Take another copy, best of a stopped member, or use `etcdctl snapshot save`. The start has found: {found}",
+        member.display()
+    )]
+    IncompleteCopy { member: PathBuf, found: String },
     #[error(
         "{at} has the data of two members: those of an earlier release of Urd ({at}/identity.json, {at}/tree and {at}/wal), \
          and {}. Move away either these three or the data in {at}/member",
@@ -54,15 +73,18 @@ pub enum DataDirError {
     )]
     BesideFlat { data_dir: PathBuf, other: PathBuf },
     #[error(
-        "{} has the data of a member of Urd, and {} has other data. To restore a backup, replace the whole directory `member`; \
+        "{0} is a mount point, so the member's files cannot move to member/snap and member/wal. Mount that disk outside of \
+         `member`, and put a symbolic link to it in this place. Nothing was changed"
+    )]
+    MountPoint(PathBuf),
+    #[error(
+        "{} has the data of a member of Urd, and {} has other data. To restore a backup, remove `member` before you copy it in; \
          to keep the member, move the other data away",
         state.display(),
         other.display()
     )]
     BesideMember { state: PathBuf, other: PathBuf },
-    #[error(
-        "a server was interrupted while it moved the files in {0} to member/urd: start it again"
-    )]
+    #[error("a server was interrupted while it moved the files in {0} to `member`: start it again")]
     Moving(PathBuf),
     #[error(
         "the end of the log is lost: {lost}. A file of the log was removed, overwritten or replaced by an older copy, and \
@@ -82,7 +104,8 @@ pub enum DataDirError {
 fn where_else(other: &Option<PathBuf>) -> String {
     match other {
         Some(other) => format!("{} holds one, so leave out --wal-dir", other.display()),
-        None => "give the --wal-dir of its first start, and mount its disk".to_owned(),
+        None => "put the log back, or give the --wal-dir of its first start and mount its disk"
+            .to_owned(),
     }
 }
 

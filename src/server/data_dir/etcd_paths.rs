@@ -1,77 +1,71 @@
-//! etcd's paths in `member`: finds data of etcd there, and fills them for scripts that expect etcd.
+//! etcd's files in `member`: finds data of etcd there, and provides what etcd and scripts for it look for.
 //!
 //! | path | in a member of Urd | reason |
 //! |---|---|---|
 //! | `snap/db` | a link to the checkpoint | scripts test for it, measure it, and pass it to `etcdutl` |
-//! | `wal` | a link to the log, without `--wal-dir` | installers take it for the sign of a member with data |
 //! | `snap/.touch` | a directory | etcd writes a file of this name before it opens its data, and ends if it cannot |
 
 use std::fs::{self, File};
-use std::io::{self, Read};
-use std::os::unix::fs::symlink;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use urd_config::{MEMBER, log_dir, state_dir, tree_dir};
+use urd_config::{log_dir, snap_dir, tree_dir};
 use urd_store::storage::CHECKPOINT_FILE;
+use urd_wal::is_owner_file;
 
-use super::files::names;
-
-/// Leading bytes of `snap/db` that are compared with Urd's checkpoint to recognize a copy. They include the checkpoint's number.
-const HEAD_BYTES: u64 = 8192;
+use super::error::DataDirError;
+use super::files::{link, make_private, names};
 
 /// Whether a directory has files of etcd's log.
 pub fn has_log(directory: &Path) -> bool {
-    names(directory).any(|name| name.ends_with(".wal"))
+    names(directory).any(|name| is_segment(&name))
+}
+
+/// Whether `name` is that of a segment of etcd's log.
+pub fn is_segment(name: &str) -> bool {
+    name.ends_with(".wal") && !is_owner_file(name)
+}
+
+/// The path `member/snap/db`.
+pub fn database(data_dir: &Path) -> PathBuf {
+    snap_dir(data_dir).join("db")
 }
 
 /// The path of `member/snap` or `member/wal`, whichever holds data that etcd wrote. `None` if neither does.
 pub fn data(data_dir: &Path) -> Option<PathBuf> {
-    let member = data_dir.join(MEMBER);
-    let (snap, log) = (member.join("snap"), member.join("wal"));
-    let database = snap.join("db");
-    let has_database = database.exists() && !is_checkpoint(&database, data_dir);
+    let snap = snap_dir(data_dir);
+    let database = database(data_dir);
+    let has_database = database.exists() && !is_checkpoint(&database);
     if has_database || names(&snap).any(|name| name.ends_with(".snap")) {
         return Some(snap);
     }
-    Some(log).filter(|log| has_log(log))
+    Some(log_dir(data_dir, None)).filter(|log| has_log(log))
 }
 
-/// Whether `database` (`member/snap/db`) is Urd's link to its checkpoint, or the copy that `scp -r` makes of such a link.
-fn is_checkpoint(database: &Path, data_dir: &Path) -> bool {
-    let head = |path: &Path| {
-        let mut bytes = Vec::new();
-        File::open(path)?.take(HEAD_BYTES).read_to_end(&mut bytes).map(|_| bytes)
-    };
-    let checkpoint = tree_dir(&state_dir(data_dir)).join(CHECKPOINT_FILE);
-    fs::read_link(database).is_ok_and(|target| target == to_checkpoint())
-        || head(database).is_ok_and(|bytes| head(&checkpoint).is_ok_and(|own| own == bytes))
+/// Whether `database` is Urd's link to its checkpoint, or the copy that `scp -r` makes of such a link.
+pub fn is_checkpoint(database: &Path) -> bool {
+    if let Ok(target) = fs::read_link(database) {
+        return target.ends_with(to_checkpoint());
+    }
+    let mut head = Vec::new();
+    // A checkpoint of release 0.1.0 has two meta pages, of which the first may be empty. A new member's checkpoint has no bytes.
+    let read = File::open(database).and_then(|file| file.take(8192).read_to_end(&mut head));
+    let is_blocked = database.with_file_name(".touch").is_dir();
+    read.is_ok()
+        && (head.chunks(4096).any(|page| page.starts_with(b"urd-tree"))
+            || head.is_empty() && is_blocked)
 }
 
 fn to_checkpoint() -> PathBuf {
-    tree_dir(Path::new("../urd")).join(CHECKPOINT_FILE)
+    tree_dir(Path::new("urd")).join(CHECKPOINT_FILE)
 }
 
-/// Makes etcd exit if it is started on this data directory: a directory takes the name of a file that etcd must write.
-pub fn block_etcd(data_dir: &Path) -> io::Result<()> {
-    fs::create_dir_all(data_dir.join(MEMBER).join("snap/.touch"))
-}
-
-/// Creates the missing paths that scripts for etcd expect under `member/`. Syncs nothing: each start creates them again.
-pub fn fill(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
-    if data(data_dir).is_some() {
+/// Makes etcd exit if it is started on this data directory, and links `member/snap/db`. That file must not be etcd's.
+pub fn fill(data_dir: &Path) -> Result<(), DataDirError> {
+    make_private(&snap_dir(data_dir).join(".touch"))?;
+    let database = database(data_dir);
+    if fs::read_link(&database).is_ok_and(|target| target == to_checkpoint()) {
         return Ok(());
     }
-    let member = data_dir.join(MEMBER);
-    block_etcd(data_dir)?;
-    let (database, log) = (member.join("snap/db"), member.join("wal"));
-    if !database.is_symlink() {
-        // Replace `snap/db` by a symlink to Urd's checkpoint. The directory has no data of etcd, so a file there can only be a
-        // copy of the checkpoint.
-        fs::remove_file(&database).ok();
-        symlink(to_checkpoint(), database)?;
-    }
-    if wal_dir.is_none() && log.symlink_metadata().is_err() {
-        symlink(log_dir(Path::new("urd"), None), log)?;
-    }
-    Ok(())
+    link(&to_checkpoint(), &database)
 }

@@ -1,7 +1,8 @@
 //! Lists, creates and replaces the files of a data directory.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::Path;
 
 use urd_wal::disk::make_directory;
@@ -10,6 +11,9 @@ use super::error::{DataDirError, io_error};
 
 /// An empty marker file, which a member creates when it begins a migration from etcd.
 pub const MIGRATED: &str = "migrated";
+
+/// The file with the other members' addresses and a copy of the identity, for repairs.
+pub const MEMBERS: &str = "members";
 
 /// The names of a directory's entries. Empty if the directory cannot be listed.
 pub fn names(directory: &Path) -> impl Iterator<Item = String> + use<> {
@@ -38,6 +42,37 @@ pub fn replace(directory: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDir
     };
     write().map_err(|source| io_error("write", &path, source))?;
     sync(directory)
+}
+
+/// Renames a file or directory, and syncs both parent directories.
+pub fn rename(from: &Path, to: &Path) -> Result<(), DataDirError> {
+    fs::rename(from, to).map_err(|source| io_error("move", from, source))?;
+    [to, from].into_iter().filter_map(Path::parent).try_for_each(sync)
+}
+
+/// Makes `path` a symbolic link to `target`, atomically and durably. Replaces a file or a link.
+pub fn link(target: &Path, path: &Path) -> Result<(), DataDirError> {
+    let new = path.with_file_name(".link.new");
+    // A killed process may have left this name.
+    fs::remove_file(&new).ok();
+    symlink(target, &new).map_err(|source| io_error("create the link", path, source))?;
+    rename(&new, path)
+}
+
+/// Removes a directory or a link, if it exists.
+pub fn remove(path: &Path) -> Result<(), DataDirError> {
+    match fs::remove_dir_all(path) {
+        Err(source) if source.kind() != ErrorKind::NotFound => {
+            Err(io_error("remove", path, source))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether both paths exist and lead to the same file or directory.
+pub fn is_same(path: &Path, other: &Path) -> bool {
+    let id = |path: &Path| fs::metadata(path).map(|found| (found.dev(), found.ino())).ok();
+    id(path).is_some() && id(path) == id(other)
 }
 
 /// Makes the names in a directory durable.

@@ -1,25 +1,26 @@
-//! Moves the files of earlier releases, which lie directly in the data directory, to `member/urd`.
+//! Moves the files of release 0.1.0, which lie directly in the data directory, to `member/urd`. From there, `nested` goes on.
 //!
 //! 1. `member.moving` is created, with a copy of `identity.json`.
-//! 2. [`MARKER`] replaces `identity.json`. Earlier releases refuse the directory from now on, and a start continues the move.
+//! 2. [`MARKER`] replaces `identity.json`. Release 0.1.0 refuses the directory from now on, and a start continues the move.
 //! 3. The other files are renamed into `member.moving`, which then becomes `member/urd`.
-//! 4. Symbolic links take the former places. The link for `identity.json` comes last, and replaces the marker.
 //!
-//! An earlier release runs on the moved directory through the links, so a downgrade needs no further step. The caller
-//! holds the lock of earlier releases, which stays in the data directory.
+//! While the files are in `member/urd`, symbolic links in the former places let release 0.1.0 run on them. Release 0.2.0 and
+//! `urdutl downgrade` create these links. The caller holds the lock of release 0.1.0, which stays in the data directory.
 
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use urd_config::{MEMBER, log_dir, state_dir, tree_dir};
+use urd_config::{MEMBER, tree_dir};
 use urd_store::storage::CHECKPOINT_FILE;
 
 use super::error::{DataDirError, io_error};
-use super::files::{MIGRATED, has_log, make_private, replace, sync};
+use super::files::{MIGRATED, has_log, is_same, make_private, remove, replace, sync};
 use super::identity::{self, IDENTITY, IDENTITY_NEW};
 use super::log_end::LOG_END;
+use super::log_move::packed;
+use super::nested;
 
 const STAGING: &str = "member.moving";
 /// The content of `identity.json` while the files move to `member/urd`. Earlier releases take it for a newer format, and refuse
@@ -28,39 +29,27 @@ const MARKER: &[u8] = b"{\"format\":4,\"moved_to\":\"member/urd\"}\n";
 /// The files and directories of an earlier release that move to `member/urd`, besides `identity.json`.
 const PARTS: [&str; 4] = ["tree", "wal", LOG_END, MIGRATED];
 
-/// Where a data directory has the files of its member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Layout {
-    /// The member's files are in `member/urd`, or there is no member yet.
-    Current,
-    /// The member's files are directly in the data directory, as earlier releases have them.
-    Flat,
-    /// The move of an earlier release's files to `member/urd` was interrupted.
-    Moving,
+/// Whether a move was interrupted.
+pub(super) fn is_moving(data_dir: &Path) -> bool {
+    data_dir.join(STAGING).exists() && is_left(data_dir, IDENTITY)
 }
 
-impl Layout {
-    pub(super) fn of(data_dir: &Path) -> Result<Self, DataDirError> {
-        let path = data_dir.join(IDENTITY);
-        // Once an earlier release's files have moved to `member/urd`, `identity.json` and `tree` are symlinks. Test both: an
-        // earlier release that rewrites `identity.json` in another format replaces that symlink by a regular file.
-        if path.is_symlink() || !path.is_file() || is_linked(data_dir) {
-            return Ok(Self::Current);
-        }
-        let bytes = fs::read(&path).map_err(|source| io_error("read", &path, source))?;
-        if bytes == MARKER {
-            return Ok(if data_dir.join(STAGING).exists() { Self::Moving } else { Self::Current });
-        }
-        // Another program may have an `identity.json`, so it counts only if it parses or Urd's data lie beside it.
-        let is_ours = identity::parse(&path, &bytes).is_ok() || data(data_dir, None).is_some();
-        Ok(if is_ours { Self::Flat } else { Self::Current })
+/// Whether the data directory itself has the files of a member.
+pub(super) fn has_member(data_dir: &Path) -> Result<bool, DataDirError> {
+    let path = data_dir.join(IDENTITY);
+    // Test the link `tree`, too: if release 0.1.0 rewrites `identity.json` in another format, a file replaces that link.
+    if path.is_symlink() || !path.is_file() || was_moved(data_dir) {
+        return Ok(false);
     }
+    let bytes = fs::read(&path).map_err(|source| io_error("read", &path, source))?;
+    // Another program may have an `identity.json`, so it counts only if it parses or Urd's data lie beside it.
+    Ok(identity::parse(&path, &bytes).is_ok() || data(data_dir, None).is_some())
 }
 
 /// Finds an earlier release's data: `data_dir/tree` with a checkpoint, or else `data_dir/wal` with a log. Ignores `data_dir/wal`
 /// if `--wal-dir` points to it or into it.
 pub fn data(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
-    let (tree, log) = (tree_dir(data_dir), log_dir(data_dir, None));
+    let (tree, log) = (tree_dir(data_dir), packed(data_dir));
     if tree.join(CHECKPOINT_FILE).exists() {
         return Some(tree);
     }
@@ -83,13 +72,13 @@ pub fn was_moved(data_dir: &Path) -> bool {
 
 /// Whether one of `tree` and `member/urd/tree` is a link to the other.
 fn is_linked(data_dir: &Path) -> bool {
-    let target = fs::read_link(tree_dir(&state_dir(data_dir)));
-    is_left(data_dir, "tree") || target.is_ok_and(|target| target == outward("tree"))
+    let moved = tree_dir(&nested::directory(data_dir));
+    is_left(data_dir, "tree") || is_same(&moved, &tree_dir(data_dir))
 }
 
 /// The target of the link `name` in the data directory: `member/urd/NAME`.
 fn inward(name: &str) -> PathBuf {
-    state_dir(Path::new("")).join(name)
+    nested::directory(Path::new("")).join(name)
 }
 
 /// The target of the link `member/urd/NAME` to a file or directory that stays in the data directory.
@@ -103,10 +92,10 @@ pub fn contains(path: &Path, inner: Option<&Path>) -> bool {
     inner.zip(fs::canonicalize(path).ok()).is_some_and(|(inner, path)| inner.starts_with(path))
 }
 
-/// Moves an earlier release's files from `data_dir` to `member/urd`, which must be missing or empty, or continues an interrupted
+/// Moves an earlier release's files from `data_dir` to `member/urd`, which must have no member, or continues an interrupted
 /// move. The symlinks at the old paths are created separately.
 pub(super) fn move_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
-    let (staging, state) = (data_dir.join(STAGING), state_dir(data_dir));
+    let (staging, state) = (data_dir.join(STAGING), nested::directory(data_dir));
     if !is_left(data_dir, IDENTITY) {
         let path = data_dir.join(IDENTITY);
         let bytes = fs::read(&path).map_err(|source| io_error("read", &path, source))?;
@@ -120,7 +109,7 @@ pub(super) fn move_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), 
             .map_err(|source| io_error("move", &from, source))?;
     }
     // Create missing directories now, so that they get links: an earlier release would create them outside `member/urd`.
-    for directory in [tree_dir(&staging), log_dir(&staging, None)] {
+    for directory in [tree_dir(&staging), packed(&staging)] {
         if !directory.is_symlink() {
             make_private(&directory)?;
         }
@@ -128,6 +117,7 @@ pub(super) fn move_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), 
     sync(&staging)?;
     let member = data_dir.join(MEMBER);
     make_private(&member)?;
+    remove(&state)?;
     fs::rename(&staging, &state).map_err(|source| io_error("move the data to", &state, source))?;
     sync(&member)?;
     sync(data_dir)
@@ -149,10 +139,26 @@ fn move_part(from: &Path, staging: &Path, name: &str, wal_dir: Option<&Path>) ->
     symlink(outward(name), to)
 }
 
+/// Replaces the links in the former places by [`MARKER`]. Release 0.1.0 would take links that dangle for an empty directory.
+pub(super) fn unlink(data_dir: &Path) -> Result<(), DataDirError> {
+    if !was_moved(data_dir) {
+        return Ok(());
+    }
+    // A killed process may have left a link under this name, and a write would follow it.
+    fs::remove_file(data_dir.join(IDENTITY_NEW)).ok();
+    replace(data_dir, IDENTITY, MARKER)?;
+    // An operator who has linked all of `member/urd` has more links than the parts.
+    let links = super::files::names(data_dir).filter(|name| name != IDENTITY);
+    for name in links.filter(|name| is_left(data_dir, name)) {
+        remove(&data_dir.join(name))?;
+    }
+    Ok(())
+}
+
 /// Creates symlinks at the old paths of the files that moved to `member/urd`, so that earlier releases can use the data
 /// directory. Does nothing if `member/urd` has no member. If it fails, earlier releases keep refusing the directory.
 pub(super) fn link(data_dir: &Path) -> io::Result<()> {
-    let state = state_dir(data_dir);
+    let state = nested::directory(data_dir);
     if !was_moved(data_dir) || !state.join(IDENTITY).exists() {
         return Ok(());
     }

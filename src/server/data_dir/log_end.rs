@@ -2,46 +2,90 @@
 //!
 //! The file is a lower bound. If it is stale, missing or unreadable, a start detects less, but is never refused for that.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
-use urd_wal::{LostEnd, Position, SegmentId};
+use urd_wal::{KnownEnd, LostEnd, Position, SegmentId};
 
 use super::error::{DataDirError, io_error};
 
 pub(super) const LOG_END: &str = "log-end";
-/// The text with which the file `log-end` begins: a magic string and the format version.
-const PREFIX: &str = "urd-log-end 1";
+/// The text with which the file `log-end` begins, before the number of its format.
+const MAGIC: &str = "urd-log-end";
+/// The value of [`Record::file`] after an orderly stop.
+const CLOSED: u64 = 0;
 
-/// Encodes `end` as a line with a checksum. Its length is fixed and within one sector, so it can be overwritten in place.
-fn encode(end: Position) -> String {
-    let line = format!("{PREFIX} {} {:08x}", end.segment, end.offset);
-    format!("{line} {:08x}\n", crc32fast::hash(line.as_bytes()))
+/// The contents of `log-end`.
+#[derive(Clone, Copy)]
+struct Record {
+    end: Position,
+    /// The [`file_id`] of `log-end` itself while a server runs, and then [`CLOSED`]. `None` in format 1, of release 0.2.0.
+    file: Option<u64>,
 }
 
-fn decode(bytes: &[u8]) -> Option<Position> {
-    let text = str::from_utf8(bytes).ok()?;
-    let mut fields = text.strip_prefix(PREFIX)?.split_whitespace();
-    let segment = SegmentId(u64::from_str_radix(fields.next()?, 16).ok()?);
-    let end = Position { segment, offset: u32::from_str_radix(fields.next()?, 16).ok()? };
-    (encode(end) == text).then_some(end)
+impl Record {
+    /// A line with a checksum. Its length is fixed and within one sector, so it can be overwritten in place.
+    fn encode(self) -> String {
+        let Position { segment, offset } = self.end;
+        let line = match self.file {
+            Some(file) => format!("{MAGIC} 2 {segment} {offset:08x} {file:016x}"),
+            None => format!("{MAGIC} 1 {segment} {offset:08x}"),
+        };
+        format!("{line} {:08x}\n", crc32fast::hash(line.as_bytes()))
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let text = str::from_utf8(bytes).ok()?;
+        let mut fields = text.strip_prefix(MAGIC)?.split_whitespace();
+        let mut number = || u64::from_str_radix(fields.next()?, 16).ok();
+        let format = number()?;
+        let end = Position { segment: SegmentId(number()?), offset: number()?.try_into().ok()? };
+        let file = if format == 1 { None } else { Some(number()?) };
+        let record = Self { end, file };
+        (record.encode() == text).then_some(record)
+    }
+}
+
+/// A number that tells a file from its copies: its inode, and its time of birth where the file system has one.
+fn file_id(file: &Metadata) -> u64 {
+    let born = file.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let nanoseconds = born.map_or(0, |born| born.as_nanos() as u64);
+    (file.ino().rotate_left(32) ^ nanoseconds).max(CLOSED + 1)
 }
 
 /// Reads from the file `log-end` how far the raft log is known to have been durable. Position 0 if the file is missing.
 ///
 /// # Errors
 /// The file is unreadable or malformed. The error is the text of a warning for the operator.
-pub fn read(state_dir: &Path) -> Result<Position, String> {
+pub fn read(state_dir: &Path) -> Result<KnownEnd, String> {
     let path = state_dir.join(LOG_END);
-    let reason = match fs::read(&path).map(|bytes| decode(&bytes)) {
-        Ok(Some(end)) => return Ok(end),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Position::default()),
+    let reason = match fs::read(&path).map(|bytes| Record::decode(&bytes)) {
+        Ok(Some(Record { end, file })) => {
+            let own = fs::metadata(&path).ok().as_ref().map(file_id);
+            let is_of_live_copy = file.is_some_and(|file| file != CLOSED && Some(file) != own);
+            return Ok(KnownEnd { position: end, is_of_live_copy });
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(KnownEnd::default()),
         Ok(None) => "unknown content".to_owned(),
         Err(error) => error.to_string(),
     };
     Err(format!("{}: {reason}: cannot check whether the end of the log is lost", path.display()))
+}
+
+/// Rewrites `log-end` in the format of release 0.2.0. That format cannot describe a live copy, whose record becomes position 0.
+pub(super) fn write_for_0_2(state_dir: &Path) -> Result<(), DataDirError> {
+    let path = state_dir.join(LOG_END);
+    let known = read(state_dir).unwrap_or_default();
+    if known == KnownEnd::default() {
+        return Ok(());
+    }
+    let end = if known.is_of_live_copy { Position::default() } else { known.position };
+    // Write in place, so that the file keeps its owner.
+    let written = fs::write(&path, Record { end, file: None }.encode());
+    written.map_err(|source| io_error("write", &path, source))
 }
 
 /// Removes the file `log-end` durably. Call it before a new log is written.
@@ -61,26 +105,40 @@ pub fn lost(state_dir: &Path, lost: LostEnd) -> DataDirError {
 }
 
 /// The file that records the log's durable end, open for writing.
-pub(in crate::server) struct LogEndFile(File);
+pub(in crate::server) struct LogEndFile {
+    file: File,
+    id: u64,
+}
 
 impl LogEndFile {
     /// Opens or creates the file `log-end`, and records in it that the raft log is durable up to `end`.
     pub(in crate::server) fn create(state_dir: &Path, end: Position) -> io::Result<Self> {
-        let file =
-            File::options().write(true).create(true).truncate(false).open(state_dir.join(LOG_END));
-        let file = Self(file?);
-        file.write(end)?;
-        file.0.set_len(encode(end).len() as u64)?;
-        Ok(file)
+        let path = state_dir.join(LOG_END);
+        let file = File::options().write(true).create(true).truncate(false).open(path)?;
+        let created = Self { id: file_id(&file.metadata()?), file };
+        created.write(end)?;
+        created.file.set_len(created.line(end).len() as u64)?;
+        Ok(created)
+    }
+
+    fn line(&self, end: Position) -> String {
+        Record { end, file: Some(self.id) }.encode()
     }
 
     /// Writes `end` to `log-end` without a sync: the page cache outlives a killed process. The log must be durable up to `end`.
     pub(in crate::server) fn write(&self, end: Position) -> io::Result<()> {
-        self.0.write_all_at(encode(end).as_bytes(), 0)
+        self.file.write_all_at(self.line(end).as_bytes(), 0)
     }
 
     pub(in crate::server) fn sync(&self) -> io::Result<()> {
-        self.0.sync_data()
+        self.file.sync_data()
+    }
+
+    /// Records durably that the log ends at `end` and gets no more entries, so that any copy of it must reach `end`.
+    pub(in crate::server) fn close(mut self, end: Position) -> io::Result<()> {
+        self.id = CLOSED;
+        self.write(end)?;
+        self.sync()
     }
 }
 
@@ -88,19 +146,44 @@ impl LogEndFile {
 mod tests {
     use super::*;
 
+    const END: Position = Position { segment: SegmentId(3), offset: 0x21000 };
+
     #[test]
     fn only_a_whole_record_is_read() {
         let directory = tempfile::tempdir().unwrap();
         let state_dir = directory.path();
-        assert_eq!(read(state_dir), Ok(Position::default()));
-        let end = Position { segment: SegmentId(3), offset: 0x21000 };
-        let line = encode(end);
-        assert!(line.starts_with("urd-log-end 1 0000000000000003 00021000 "), "{line}");
+        assert_eq!(read(state_dir), Ok(KnownEnd::default()));
+        let line = Record { end: END, file: Some(CLOSED) }.encode();
+        assert!(line.starts_with("urd-log-end 2 0000000000000003 00021000 0000000000000000 "));
         for damaged in [String::new(), line.replace("021000", "031000"), line.repeat(2)] {
             fs::write(state_dir.join(LOG_END), damaged).unwrap();
             assert!(read(state_dir).unwrap_err().contains("unknown content"));
-            LogEndFile::create(state_dir, end).unwrap();
-            assert_eq!(read(state_dir), Ok(end));
+            LogEndFile::create(state_dir, END).unwrap();
+            assert_eq!(read(state_dir), Ok(END.into()));
         }
+    }
+
+    #[test]
+    fn format_1_is_written_and_read() {
+        let directory = tempfile::tempdir().unwrap();
+        LogEndFile::create(directory.path(), END).unwrap();
+        write_for_0_2(directory.path()).unwrap();
+        let line = fs::read_to_string(directory.path().join(LOG_END)).unwrap();
+        assert!(line.starts_with("urd-log-end 1 0000000000000003 00021000 ") && line.len() == 49);
+        assert_eq!(read(directory.path()), Ok(END.into()));
+    }
+
+    #[test]
+    fn a_copy_is_live_unless_the_file_was_closed() {
+        let original = tempfile::tempdir().unwrap();
+        let copy = tempfile::tempdir().unwrap();
+        let is_live = || {
+            fs::copy(original.path().join(LOG_END), copy.path().join(LOG_END)).unwrap();
+            read(copy.path()).unwrap().is_of_live_copy
+        };
+        let file = LogEndFile::create(original.path(), END).unwrap();
+        assert!(is_live());
+        file.close(END).unwrap();
+        assert!(!is_live());
     }
 }

@@ -1,76 +1,139 @@
-//! Ties a log in `--wal-dir` to its member, so that removing or exchanging `member` also counts for that log.
+//! Pairs a member's log with its other files, so that a start detects files of two members, timelines or times.
 //!
-//! The member has a random token in `member/urd/log-token`. The file `.owner` in the log's directory has the same token, a line
-//! feed, and the path of the data directory. The ids cannot serve as the token: a restored member may have the former ones.
+//! Both directories have a random token in the name of a file: `paired-TOKEN` in the state directory, and `urd-TOKEN.wal` beside
+//! the log. The ids cannot serve as the token: a restored member may have the former ones. Each start renames both files to a new
+//! token. So two copies of a member that have run separately do not match, and `--force-new-cluster` needs no separate step.
 //!
-//! A log is set aside if its member is gone and the same data directory needs the place. It is never deleted, since `member`
-//! may only seem to be gone, on a disk that is not mounted.
+//! The token is in the names because a copy that is laid over a directory replaces contents, and removes no name. Then the
+//! directory has two tokens. Besides, a rename needs no free space.
+//!
+//! The file beside the log has the path of the data directory. Its suffix makes etcd see a log there: an etcd that finds none
+//! deletes the directory.
+//!
+//! Release 0.2.0 has the token in the contents of `log-token` and `.owner`. The first renewal renames these files, too.
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use urd_base::random;
-use urd_config::log_dir;
+use urd_wal::{OWNER_PREFIX, OWNER_SUFFIX, is_owner_file};
 
 use super::error::{DataDirError, io_error};
-use super::files::{has_log, is_of_log, make_private, names, replace, sync};
+use super::files::{has_log, names, sync};
 
-const TOKEN: &str = "log-token";
-/// The file in a WAL directory that records which member owns it. A dot file, so that no release warns of it as an unknown file.
-const OWNER: &str = ".owner";
+/// The state directory's file is `paired-TOKEN`, and `paired-OLD-NEW` while the log's file is renamed.
+const PAIRED: &str = "paired-";
+const TOKEN_OF_0_2: &str = "log-token";
+const OWNER_OF_0_2: &str = ".owner";
 
-/// The content of a WAL directory's file `.owner`: a random token that identifies the owning member, and its data directory.
-#[derive(PartialEq, Eq)]
-struct Owner {
-    token: Vec<u8>,
-    data_dir: Vec<u8>,
+/// Whether `name` is the file in a log's directory that has the token.
+pub(in crate::server) fn is_owner(name: &str) -> bool {
+    is_owner_file(name) || name == OWNER_OF_0_2
 }
 
-fn owner(log: &Path) -> Option<Owner> {
-    let bytes = fs::read(log.join(OWNER)).ok()?;
-    let mut lines = bytes.splitn(2, |byte| *byte == b'\n').map(<[u8]>::to_vec);
-    Some(Owner { token: lines.next()?, data_dir: lines.next()? })
+/// The files with tokens in the directory `log`, sorted.
+fn owners(log: &Path) -> Vec<PathBuf> {
+    files(log, is_owner)
 }
 
-fn token(state: &Path) -> Option<Vec<u8>> {
-    fs::read(state.join(TOKEN)).ok()
+/// The files with tokens in the state directory, sorted.
+fn pairings(state: &Path) -> Vec<PathBuf> {
+    files(state, |name| name.starts_with(PAIRED) || name == TOKEN_OF_0_2)
 }
 
-fn absolute(data_dir: &Path) -> Vec<u8> {
+fn files(directory: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+    let wanted = names(directory).filter(|name| is_wanted(name));
+    let mut found: Vec<PathBuf> = wanted.map(|name| directory.join(name)).collect();
+    found.sort_unstable();
+    found
+}
+
+/// The token of a file of either directory: `OLD-NEW` during a renewal.
+fn token(file: &Path) -> String {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    let of_log = name.strip_prefix(OWNER_PREFIX).and_then(|it| it.strip_suffix(OWNER_SUFFIX));
+    if let Some(token) = of_log.or(name.strip_prefix(PAIRED)) {
+        return token.to_owned();
+    }
+    let contents = fs::read(file).unwrap_or_default();
+    let first_line = contents.iter().take_while(|byte| byte.is_ascii_hexdigit());
+    first_line.take(16).copied().map(char::from).collect()
+}
+
+/// The end of the file beside the log: a line feed and the path of the data directory.
+fn path_line(data_dir: &Path) -> Vec<u8> {
     let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
     // Collect the components to drop a trailing slash, so that `dir` and `dir/` compare equal.
-    path.components().collect::<PathBuf>().into_os_string().into_encoded_bytes()
+    let path = path.components().collect::<PathBuf>().into_os_string();
+    [b"\n", path.as_encoded_bytes()].concat()
 }
 
-/// Marks the WAL directory `log` as owned by the member whose files are now in `state`, and whose `--data-dir` is `data_dir`.
-pub(in crate::server) fn bind(
+/// Gives the state directory and the directory `log` a new token. After a kill at any step, the two still match.
+pub(in crate::server) fn renew(
     state: &Path,
     log: &Path,
     data_dir: &Path,
 ) -> Result<(), DataDirError> {
-    let token = match token(state) {
-        Some(token) => token,
-        None => {
-            let failed = |source| io_error("get a random number for", state, source);
-            let token = format!("{:016x}", random::unpredictable().map_err(failed)?).into_bytes();
-            replace(state, TOKEN, &token)?;
-            token
-        }
-    };
-    let new = Owner { token, data_dir: absolute(data_dir) };
-    if owner(log).is_some_and(|old| old == new) {
+    let failed = |source| io_error("get a random number for", state, source);
+    let new = format!("{:016x}", random::unpredictable().map_err(failed)?);
+    let old_owner = owners(log).pop();
+    let old = old_owner.as_deref().map(token).unwrap_or_default();
+
+    let both = state.join(format!("{PAIRED}{old}-{new}"));
+    rename_or_create(pairings(state).pop(), &both)?;
+    let owner = log.join(format!("{OWNER_PREFIX}{new}{OWNER_SUFFIX}"));
+    rename_or_create(old_owner, &owner)?;
+    rename_or_create(Some(both), &state.join(format!("{PAIRED}{new}")))?;
+
+    let contents = [b"Urd's log, of the data directory", &path_line(data_dir)[..]].concat();
+    if fs::read(&owner).is_ok_and(|found| found == contents) {
         return Ok(());
     }
-    replace(log, OWNER, &[new.token, new.data_dir].join(&b'\n'))
+    let written = fs::write(&owner, contents).and_then(|()| fs::File::open(&owner)?.sync_all());
+    written.map_err(|source| io_error("write", &owner, source))
 }
 
-/// Whether the file `.owner` in the WAL directory `log` names `data_dir` as its member's data directory.
+fn rename_or_create(old: Option<PathBuf>, new: &Path) -> Result<(), DataDirError> {
+    let done = match old {
+        Some(old) => fs::rename(old, new),
+        None => fs::write(new, ""),
+    };
+    done.map_err(|source| io_error("create", new, source))?;
+    new.parent().map_or(Ok(()), sync)
+}
+
+/// Removes the tokens of both directories, for a release that does not know them.
+pub(super) fn unpair(state: &Path, log: &Path) -> Result<(), DataDirError> {
+    // The log's file goes first: a log without a token fits any member, but a member without a token fits no log that has one.
+    for (directory, files) in [(log, owners(log)), (state, pairings(state))] {
+        for file in files {
+            fs::remove_file(&file).map_err(|source| io_error("remove", &file, source))?;
+            sync(directory)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether the member in `state` has a token, and so has had a log.
+pub(in crate::server) fn has_had_log(state: &Path) -> bool {
+    !pairings(state).is_empty()
+}
+
+/// Whether the directory `log` has the token of the member in `state`, and no other.
+pub(in crate::server) fn is_paired(state: &Path, log: &Path) -> bool {
+    match (&pairings(state)[..], &owners(log)[..]) {
+        ([pairing], [owner]) => token(pairing).split('-').any(|it| it == token(owner)),
+        _ => false,
+    }
+}
+
+/// Whether the log in the directory `log` was last used with the data directory `data_dir`.
 pub(in crate::server) fn is_from(log: &Path, data_dir: &Path) -> bool {
-    owner(log).is_some_and(|owner| owner.data_dir == absolute(data_dir))
+    let line = path_line(data_dir);
+    owners(log).iter().any(|owner| fs::read(owner).is_ok_and(|found| found.ends_with(&line)))
 }
 
-/// Checks that the WAL directory `log` can take a new log: fails if it has one that is not marked as belonging to `data_dir`.
+/// Checks that the directory `log` can take a new log: fails if it has one that was not last used with `data_dir`.
 pub(in crate::server) fn check_free(log: &Path, data_dir: &Path) -> Result<(), DataDirError> {
     if has_log(log) && !is_from(log, data_dir) {
         return Err(DataDirError::LogWithoutIdentity(log.to_owned()));
@@ -78,92 +141,22 @@ pub(in crate::server) fn check_free(log: &Path, data_dir: &Path) -> Result<(), D
     Ok(())
 }
 
-/// Fails if the WAL directory `log` belongs to a member other than the one whose files are in `state`. A log without the file
-/// `.owner` is accepted: an earlier release wrote it, or the operator moved it.
-pub(in crate::server) fn check(state: &Path, log: &Path) -> Result<(), DataDirError> {
-    match owner(log) {
-        Some(owner) if has_log(log) && token(state).as_ref() != Some(&owner.token) => {
-            Err(DataDirError::OtherLog { owner: log.join(OWNER), state: state.to_owned() })
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Checks for an offline tool that the directory `log` has the write-ahead log of the member whose files are in `state`.
+/// Checks that the log in the directory `log` belongs to the files in `state`. A log without a token is accepted: an earlier
+/// release wrote it, or the operator moved its segments.
 ///
 /// # Errors
-/// The directory has no log, or another member's log.
-pub fn check_given(state: &Path, log: &Path) -> Result<(), DataDirError> {
-    let (directory, default) = (log.to_owned(), log_dir(state, None));
-    if token(state).is_some() && !has_log(&directory) {
-        return Err(DataDirError::NoLog { directory, other: has_log(&default).then_some(default) });
+/// The tokens differ, or one of the directories has several.
+pub fn check(state: &Path, log: &Path) -> Result<(), DataDirError> {
+    let mut owners = owners(log);
+    for files in [&pairings(state), &owners] {
+        if let [first, second, ..] = &files[..] {
+            return Err(DataDirError::Overlaid { first: first.clone(), second: second.clone() });
+        }
     }
-    check(state, &directory)
-}
-
-/// Moves the log files in `log`, if there are any, to its subdirectory `.replaced-TIME`.
-pub(in crate::server) fn set_aside(log: &Path) -> Result<(), DataDirError> {
-    let files: Vec<String> = names(log).filter(|name| is_of_log(name)).collect();
-    if files.is_empty() {
-        return Ok(());
-    }
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let aside = log.join(format!(".replaced-{}", now.as_millis()));
-    make_private(&aside)?;
-    // Move `.owner` last: if the process is killed midway, the next start reads from it whose log files are left.
-    let last = Some(OWNER).filter(|name| log.join(name).exists());
-    for name in files.iter().map(String::as_str).chain(last) {
-        let from = log.join(name);
-        fs::rename(&from, aside.join(name)).map_err(|source| io_error("move", &from, source))?;
-    }
-    sync(&aside)?;
-    sync(log)?;
-    tracing::warn!(
-        ?aside,
-        "the directory `member` was removed or exchanged: set its log aside, which can be deleted"
-    );
-    Ok(())
-}
-
-/// Whether the member in `state` was restored without `--wal-dir`, and has not been started yet.
-pub(in crate::server) fn brings_log(state: &Path) -> bool {
-    let own = log_dir(state, None);
-    !own.is_symlink() && owner(&own).is_some() && has_log(&own)
-}
-
-/// Records that the restored member in the directory `state` has started. Only its first start may move its log to `--wal-dir`.
-pub(in crate::server) fn mark_started(state: &Path) -> Result<(), DataDirError> {
-    let own = log_dir(state, None);
-    if owner(&own).is_none() {
-        return Ok(());
-    }
-    fs::remove_file(own.join(OWNER)).map_err(|source| io_error("write to", &own, source))?;
-    sync(&own)
-}
-
-/// Moves a restored member's log from its data directory to `log`, its `--wal-dir`. The next start repeats an interrupted move.
-pub(in crate::server) fn adopt(
-    state: &Path,
-    log: &Path,
-    data_dir: &Path,
-) -> Result<(), DataDirError> {
-    let own = log_dir(state, None);
-    set_aside(log)?;
-    bind(state, log, data_dir)?;
-    for name in names(&own).filter(|name| is_of_log(name)) {
-        let to = log.join(&name);
-        let copied = fs::copy(own.join(&name), &to).and_then(|_| fs::File::open(&to)?.sync_all());
-        copied.map_err(|source| io_error("copy the log to", &to, source))?;
-    }
-    sync(log)?;
-    mark_started(state)?;
-    remove(&own);
-    Ok(())
-}
-
-/// Removes a log's files, the file `.owner` last. Errors are ignored.
-pub(in crate::server) fn remove(log: &Path) {
-    for name in names(log).filter(|name| is_of_log(name)).chain([OWNER.to_owned()]) {
-        fs::remove_file(log.join(name)).ok();
+    match owners.pop() {
+        Some(owner) if has_log(log) && !is_paired(state, log) => {
+            Err(DataDirError::OtherLog { owner, state: state.to_owned() })
+        }
+        _ => Ok(()),
     }
 }

@@ -34,7 +34,7 @@ impl EndRecorder {
                     .and_then(|()| directory.sync_all())
                     .unwrap_or_else(|error| warn(&error));
                 drop(directory);
-                run(&file, end, &ends);
+                run(file, end, &ends);
             })?;
             Ok((sender, thread))
         };
@@ -62,7 +62,7 @@ impl EndRecorder {
     }
 }
 
-fn run(file: &LogEndFile, mut recorded: Position, ends: &Receiver<Position>) {
+fn run(file: LogEndFile, mut recorded: Position, ends: &Receiver<Position>) {
     let mut is_failing = false;
     while let Ok(end) = ends.recv() {
         let end = ends.try_iter().last().unwrap_or(end);
@@ -74,7 +74,7 @@ fn run(file: &LogEndFile, mut recorded: Position, ends: &Receiver<Position>) {
         }
         is_failing = written.is_err();
     }
-    file.sync().unwrap_or_else(|error| warn(&error));
+    file.close(recorded).unwrap_or_else(|error| warn(&error));
 }
 
 fn warn(error: &io::Error) {

@@ -10,10 +10,8 @@ use serde::{Deserialize, Serialize};
 use urd_base::identity::InitialMember;
 use urd_proto::etcdserverpb::Member;
 
-use crate::server::data_dir::{self, DataDirError, IDENTITY, StoredIdentity};
+use crate::server::data_dir::{self, DataDirError, IDENTITY, MEMBERS, StoredIdentity};
 use crate::server::start::bootstrap::record;
-
-pub(in crate::server) const MEMBERS: &str = "members";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Known {

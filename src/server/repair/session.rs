@@ -132,9 +132,10 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
     let kept = urd_config::state_dir(&state.join(KEPT));
     let link = |from: &Path, to: PathBuf| -> io::Result<()> {
         fs::create_dir_all(&to)?;
-        for name in
-            data_dir::names(from).filter(|name| name != DIFFERS && !name.ends_with(".spare"))
-        {
+        let is_data = |name: &String| {
+            name != DIFFERS && !name.ends_with(".spare") && !urd_wal::is_owner_file(name)
+        };
+        for name in data_dir::names(from).filter(is_data) {
             let (from, to) = (from.join(&name), to.join(&name));
             // Copy a file that cannot be linked: the log may be on another file system.
             fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop))?;
@@ -143,7 +144,7 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
     };
     fs::remove_dir_all(state.join(KEPT)).ok();
     let linked = link(&config.tree_dir(), urd_config::tree_dir(&kept))
-        .and_then(|()| link(&config.log_dir(), urd_config::log_dir(&kept, None)))
+        .and_then(|()| link(&config.log_dir(), urd_config::log_dir(&state.join(KEPT), None)))
         .and_then(|()| fs::copy(state.join(IDENTITY), kept.join(IDENTITY)));
     let path = state.join(KEPT);
     match linked {
@@ -226,7 +227,7 @@ impl Session {
             (open(self.config.tree_dir()).await?, open(self.config.log_dir()).await?);
         let salt = self.options.seed;
         let log_options = urd_wal::Options { segment_bytes: limits::SEGMENT_BYTES, salt };
-        let known_end = log_end::read(&self.config.state_dir()).unwrap_or_default();
+        let known_end = log_end::read(&self.config.state_dir()).unwrap_or_default().position;
         Ok(Files { store, log, log_options, known_end, first: self.first })
     }
 

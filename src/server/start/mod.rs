@@ -76,7 +76,7 @@ pub fn run(config: &Config) -> Result<(), RunError> {
             manager.stopping("stopped during the start");
             tracing::info!("stopped during the start");
         }
-        Err(error) => return Err(error),
+        Err(error) => return Err(contents::explain(&config, error)),
     }
     Ok(())
 }

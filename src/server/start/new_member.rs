@@ -1,8 +1,8 @@
 //! Makes the data directory of a member that begins with existing data, for example with those of a backup.
 //!
 //! The directory is built as `NAME.incomplete`, synced and then renamed, so that `NAME` is never incomplete. An empty directory
-//! that exists may be a mount point, which cannot be renamed. Then the files are built in a hidden directory in it, and
-//! `member/urd` is moved at the end.
+//! that exists may be a mount point, which cannot be renamed. Then the files are built in a hidden directory in it. At the end,
+//! one rename moves the state directory with the log packed in it.
 //!
 //! All initial members of the cluster begin with the same data at the same raft index and term, and their logs continue from
 //! there. They [found](urd_member::admission) their cluster at their first start. An initial member without these data gets a
@@ -17,7 +17,7 @@ use raft::eraftpb::{Entry, HardState};
 use thiserror::Error;
 use urd_base::limits;
 use urd_base::random;
-use urd_config::{MEMBER, log_dir, state_dir, tree_dir};
+use urd_config::{MEMBER, log_dir, snap_dir, state_dir, tree_dir};
 use urd_engine::Engine;
 use urd_member::raft::entry;
 use urd_store::storage;
@@ -29,7 +29,7 @@ use super::{bootstrap, contents};
 use crate::server::admission::disk_file;
 use crate::server::data_dir::{
     self, CHECKPOINT_FILE, DataDir, DataDirError, StoredIdentity, etcd_paths, io_error, listed,
-    log_owner, sync,
+    log_move, log_owner, sync,
 };
 
 /// The directories and the identity of a new member.
@@ -94,8 +94,9 @@ impl NewMember {
     pub fn begin(target: Target) -> Result<Self, Error> {
         check_place(&target.data_dir, target.wal_dir.as_deref())?;
         let place = &target.data_dir;
-        // If `DATA_DIR/member` or `DATA_DIR` exists, build inside it: it may be a mount point, which a rename cannot replace.
-        let building = match [&place.join(MEMBER), place].into_iter().find(|path| path.exists()) {
+        // Build in the innermost directory that exists: it may be a mount point, which a rename cannot replace.
+        let parents = [snap_dir(place), place.join(MEMBER), place.clone()];
+        let building = match parents.iter().find(|path| path.exists()) {
             Some(existing) => existing.join(".incomplete"),
             None => {
                 // Drop a trailing slash from the data directory's path before `.incomplete` is appended.
@@ -174,24 +175,22 @@ impl NewMember {
     ) -> Result<(), Error> {
         let built_log = self.log_directory();
         data_dir::make_private(&built_log)?;
-        log_owner::set_aside(&built_log)?;
-        log_owner::bind(&self.lock.state_dir(), &built_log, &self.target.data_dir)?;
+        log_move::set_aside(&built_log)?;
+        log_owner::renew(&self.lock.state_dir(), &built_log, &self.target.data_dir)?;
         let written = block_on(self.write(store, (hard_state, entries), &built_log))
             .and_then(|()| self.install());
-        if written.is_err() && !state_dir(&self.target.data_dir).exists() {
-            log_owner::remove(&built_log);
+        if written.is_err() && !data_dir::has_member(&state_dir(&self.target.data_dir)) {
+            log_move::discard(&built_log);
         }
-        written?;
-        // Link `member/snap/db` and `member/wal` for scripts that expect etcd. On an error, the first start retries and warns.
-        etcd_paths::fill(&self.target.data_dir, self.target.wal_dir.as_deref()).ok();
-        Ok(())
+        written
     }
 
     /// Where to write the new log: in the temporary data directory, or directly in `--wal-dir` if renaming the temporary
     /// directory would not bring the log there.
     fn log_directory(&self) -> PathBuf {
-        let Some(wal_dir) = &self.target.wal_dir else {
-            return log_dir(&self.lock.state_dir(), None);
+        let default = log_dir(&self.target.data_dir, None);
+        let Some(wal_dir) = self.target.wal_dir.as_ref().filter(|log| **log != default) else {
+            return log_move::packed(&self.lock.state_dir());
         };
         match wal_dir.strip_prefix(&self.target.data_dir) {
             Ok(inner) if !self.is_within() => self.building.join(inner),
@@ -236,18 +235,28 @@ impl NewMember {
         Ok(())
     }
 
-    /// Renames the finished temporary directory to `--data-dir`. If that exists, moves only `member/urd` into it.
+    /// Renames the finished temporary directory to `--data-dir`. If that exists, moves only the member's directories into it.
     fn install(&self) -> Result<(), Error> {
         let place = &self.target.data_dir;
         let rename = |from: &Path, to: &Path| {
             fs::rename(from, to).map_err(|source| io_error("move to its place", to, source))
         };
         if self.is_within() {
-            let member = place.join(MEMBER);
-            data_dir::make_private(&member)?;
-            rename(&self.lock.state_dir(), &state_dir(place))?;
-            return Ok(sync(&member)?);
+            let state = state_dir(place);
+            // A member may have appeared meanwhile. Without one, the directory has only what a first start has left.
+            if data_dir::has_member(&state) {
+                let names = vec![MEMBER.to_owned()];
+                return Err(Error::NotEmpty { directory: place.clone(), names });
+            }
+            data_dir::make_private(&snap_dir(place))?;
+            data_dir::remove(&state)?;
+            rename(&self.lock.state_dir(), &state)?;
+            sync(&snap_dir(place))?;
+            etcd_paths::fill(place)?;
+            return Ok(log_move::unpack(place, None)?);
         }
+        etcd_paths::fill(&self.building)?;
+        log_move::unpack(&self.building, None)?;
         rename(&self.building, place)?;
         let parent = place.parent().filter(|parent| *parent != Path::new(""));
         Ok(sync(parent.unwrap_or(Path::new(".")))?)
@@ -327,11 +336,25 @@ mod tests {
         fs::create_dir(&empty).unwrap();
         for data_dir in [&new, &empty] {
             NewMember::begin(target(data_dir)).unwrap().finish(store()).unwrap();
-            assert_made(data_dir, &log_dir(&state_dir(data_dir), None));
+            assert_made(data_dir, &log_dir(data_dir, None));
             assert_eq!(names(data_dir), ["member"]);
             assert!(matches!(NewMember::begin(target(data_dir)), Err(Error::NotEmpty { .. })));
         }
         assert_eq!(names(directory.path()), ["empty", "new"]);
+    }
+
+    #[test]
+    fn a_directory_in_which_a_first_start_has_waited_is_free() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = directory.path();
+        fs::create_dir_all(state_dir(data_dir)).unwrap();
+        fs::create_dir_all(log_dir(data_dir, None).join("lost+found")).unwrap();
+        for name in ["LOCK", "disk", "disk.copy", "disk.new"] {
+            fs::write(state_dir(data_dir).join(name), "").unwrap();
+        }
+        NewMember::begin(target(data_dir)).unwrap().finish(store()).unwrap();
+        assert_made(data_dir, &log_dir(data_dir, None));
+        assert_eq!(names(&snap_dir(data_dir)), [".touch", "db", "urd"]);
     }
 
     #[test]
@@ -369,7 +392,7 @@ mod tests {
         let hard_state = HardState { term: 1, commit: 1, ..HardState::default() };
         let member = NewMember::begin(target(directory.path())).unwrap();
         member.finish_with(Some(store()), &hard_state, &entries).unwrap();
-        let disk = ReadOnlyDisk::new(log_dir(&state_dir(directory.path()), None));
+        let disk = ReadOnlyDisk::new(log_dir(directory.path(), None));
         let log = block_on(urd_wal::Offline::open(disk)).unwrap();
         assert_eq!((log.entries().first(), log.entries().last()), (2, 7));
     }

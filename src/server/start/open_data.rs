@@ -18,7 +18,7 @@ use urd_wal::{Log, OpenError, Recovered};
 
 use super::bootstrap;
 use super::claim::Claim;
-use crate::server::data_dir::{free_bytes, log_end};
+use crate::server::data_dir::{free_bytes, log_end, log_owner};
 use crate::server::error::RunError;
 use crate::server::tasks::archiving::Feed;
 
@@ -55,6 +55,9 @@ impl Data {
         let has_checkpoint = engine.statistics().checkpoint > 0;
         let mut store = Store::open(engine)?;
         let (log, recovered) = open_log(&config.log_dir(), &config.state_dir(), cpus).await?;
+        // The former token stays valid after an error, so a full disk does not prevent the start.
+        log_owner::renew(&config.state_dir(), &config.log_dir(), &config.data_dir)
+            .unwrap_or_else(|error| tracing::warn!("{error}"));
         for warning in &recovered.warnings {
             tracing::warn!("{warning}");
         }

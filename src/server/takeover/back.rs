@@ -20,7 +20,7 @@ use urd_member::raft::{Fatal, replay};
 use urd_store::Store;
 
 use super::files::Files;
-use crate::server::data_dir::{DataDirError, StoredIdentity, etcd_paths};
+use crate::server::data_dir::{DataDirError, StoredIdentity, etcd_paths, has_member};
 
 /// Why a member's data were not converted back to etcd's files.
 #[derive(Debug, Error)]
@@ -79,7 +79,7 @@ impl Revert {
     /// A file cannot be moved.
     pub fn is_done(&self) -> Result<bool, Error> {
         self.files.finish_interrupted()?;
-        let has_member = urd_config::state_dir(&self.files.data_dir).exists();
+        let has_member = has_member(&urd_config::state_dir(&self.files.data_dir));
         Ok(!has_member && etcd_paths::data(&self.files.data_dir).is_some())
     }
 

@@ -3,24 +3,25 @@
 //! | in `member` | has |
 //! |---|---|
 //! | `.takeover` | a data directory that is being built |
-//! | `urd.new` | Urd's complete files, moved out of `.takeover` |
+//! | `urd.new` | Urd's complete state directory with the log packed in it, moved out of `.takeover` |
 //! | `etcd` | etcd's files after a take-over. A log on another file system stays there, in `.etcd` |
 //! | `etcd.new` | a data directory for etcd with Urd's data |
 //! | `urd.reverting` | Urd's files while etcd's files are moved to their places |
 //! | `urd.reverted` | Urd's files after a revert, until the next take-over |
 //!
-//! A take-over is decided when `snap` becomes `etcd/snap`, and the way back when `urd` becomes `urd.reverting`. All later steps
-//! can be repeated. The caller has locked the data directory.
+//! A take-over is decided when `snap` becomes `etcd/snap`, and the way back when `snap/urd` becomes `urd.reverting`. All later
+//! steps can be repeated. The caller has locked the data directory.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-use urd_config::{MEMBER, state_dir};
+use urd_config::{MEMBER, log_dir, snap_dir, state_dir};
 
 use crate::server::data_dir::{
-    DataDirError, etcd_paths, flat, io_error, log_owner, make_private, names, sync,
+    DataDirError, etcd_paths, flat, has_log, io_error, is_same, log_move, make_private, names,
+    remove, rename, sync,
 };
 
 const BUILDING: &str = ".takeover";
@@ -45,7 +46,7 @@ impl Files {
     }
 
     pub(super) fn snap(&self) -> PathBuf {
-        self.member.join("snap")
+        snap_dir(&self.data_dir)
     }
 
     pub(super) fn kept(&self) -> PathBuf {
@@ -65,7 +66,7 @@ impl Files {
     }
 
     fn default_log(&self) -> PathBuf {
-        self.member.join("wal")
+        log_dir(&self.data_dir, None)
     }
 
     /// The directory of etcd's log: `--wal-dir` if given, unless `member/wal` has a log, as after a restore without that flag.
@@ -102,7 +103,7 @@ impl Files {
         remove(&self.building())
     }
 
-    /// Moves etcd's files aside, and the data that were converted from them to `member/urd`.
+    /// Moves etcd's files aside, and the data that were converted from them to the state directory. The log is packed then.
     pub(super) fn switch_to_urd(&self) -> Result<(), DataDirError> {
         // First remove the leftovers of an earlier take-over. If this one is interrupted, the next start would mistake an old
         // `member/etcd/snap` for proof that etcd's current files were moved there.
@@ -110,16 +111,18 @@ impl Files {
         earlier.into_iter().try_for_each(|path| remove(&path))?;
         make_private(&self.kept())?;
         sync(&self.member)?;
-        rename(&state_dir(&self.building()), &self.member.join(BUILT))?;
+        let built = state_dir(&self.building());
+        rename(&log_dir(&self.building(), None), &log_move::packed(&built))?;
+        rename(&built, &self.member.join(BUILT))?;
         rename(&self.snap(), &self.kept().join("snap"))?;
         self.finish_takeover()
     }
 
     fn finish_takeover(&self) -> Result<(), DataDirError> {
-        etcd_paths::block_etcd(&self.data_dir)
-            .map_err(|source| io_error("create a directory in", &self.snap(), source))?;
+        etcd_paths::fill(&self.data_dir)?;
         let default = self.default_log();
-        if etcd_paths::has_log(&default) && !flat::contains(&default, self.wal_dir.as_deref()) {
+        let stays = default.is_symlink() || flat::contains(&default, self.wal_dir.as_deref());
+        if etcd_paths::has_log(&default) && !stays {
             // Renaming `member/wal` fails if it is a mount point. Ignore that: its files then move to its subdirectory `.etcd`.
             rename(&default, &self.kept().join("wal")).ok();
         }
@@ -148,16 +151,21 @@ impl Files {
         };
         if snap.exists() {
             let default = self.default_log();
-            // Remove `member/wal` if it is the link to Urd's log, which dangles now.
+            // Remove `member/wal` if it is the link of release 0.2.0, which dangles now.
             if !default.exists() {
                 remove(&default)?;
+            }
+            let is_given = self.wal_dir.as_deref().is_some_and(|log| is_same(log, &default));
+            if has_log(&default) && !default.is_symlink() && !is_given {
+                // Renaming `member/wal` fails if it is a mount point. Ignore that: its files are then set aside in it.
+                rename(&default, &log_move::packed(&self.member.join(REVERTING))).ok();
             }
             let log = self.wal_dir.clone().unwrap_or(default);
             if !log.exists() {
                 make_private(&log)?;
                 self.give_to_owner(&log)?;
             }
-            log_owner::set_aside(&log)?;
+            log_move::set_aside(&log)?;
             from.iter().try_for_each(|from| move_log(from, &log))?;
             let files = names(&log).filter(|name| is_of_etcd_log(name)).map(|name| log.join(name));
             let files = files.chain(names(&snap).map(|name| snap.join(name)));
@@ -187,7 +195,7 @@ impl Files {
 
 /// Whether `name` is a segment of etcd's log, or the next segment, which etcd preallocates.
 fn is_of_etcd_log(name: &str) -> bool {
-    name.ends_with(".wal") || ["0.tmp", "1.tmp"].contains(&name)
+    etcd_paths::is_segment(name) || ["0.tmp", "1.tmp"].contains(&name)
 }
 
 /// Moves the files of etcd's log, also to another file system.
@@ -213,20 +221,4 @@ fn move_log(from: &Path, to: &Path) -> Result<(), DataDirError> {
     }
     sync(to)?;
     sync(from)
-}
-
-/// Renames a file or directory, and syncs both parent directories.
-fn rename(from: &Path, to: &Path) -> Result<(), DataDirError> {
-    fs::rename(from, to).map_err(|source| io_error("move", from, source))?;
-    [to, from].into_iter().filter_map(Path::parent).try_for_each(sync)
-}
-
-/// Removes a directory or a link, if it exists.
-fn remove(path: &Path) -> Result<(), DataDirError> {
-    match fs::remove_dir_all(path) {
-        Err(source) if source.kind() != ErrorKind::NotFound => {
-            Err(io_error("remove", path, source))
-        }
-        _ => Ok(()),
-    }
 }

@@ -59,7 +59,7 @@ use urd_formats::etcd::{self, restore};
 use urd_member::raft::entry;
 
 use self::files::Files;
-use super::data_dir::{DataDirError, StoredIdentity, free_bytes, log_owner, names};
+use super::data_dir::{DataDirError, StoredIdentity, free_bytes, has_log, log_owner};
 use super::error::RunError;
 use super::shard::shared::unix_nanoseconds;
 use super::start::new_member::{NewMember, Target};
@@ -88,12 +88,13 @@ impl<'a> TakeOver<'a> {
     /// Locks etcd's database. If an etcd still holds the lock, waits for a while, since that etcd may be shutting down.
     pub(super) fn open(config: &'a Config, stop: &Stop) -> Result<Self, RunError> {
         let files = Files::new(&config.data_dir, config.wal_dir.as_deref());
-        let (path, state) = (files.snap().join("db"), config.state_dir());
+        let path = files.snap().join("db");
         if !path.exists() {
             return Err(Error::NoDatabase { path, log: files.etcd_log() }.into());
         }
-        if names(&state).next().is_some() {
-            return Err(DataDirError::BesideMember { state, other: files.snap() }.into());
+        let default = urd_config::log_dir(&config.data_dir, None);
+        if has_log(&default) {
+            return Err(DataDirError::BesideMember { state: default, other: files.snap() }.into());
         }
         if let Some(log) = &config.wal_dir {
             log_owner::check_free(log, &config.data_dir)?;
@@ -121,15 +122,6 @@ impl<'a> TakeOver<'a> {
             files.remove_building().ok();
             stop.check()?;
             return Err(error.into());
-        }
-        let log = files.etcd_log();
-        if self.config.wal_dir.is_none()
-            && (log.is_symlink() || device(&log) != device(&files.member))
-        {
-            tracing::warn!(
-                ?log,
-                "etcd's log is behind a link or on another disk, and Urd's is in the data directory: --wal-dir names another place"
-            );
         }
         files.switch_to_urd()?;
         tracing::info!(
@@ -199,19 +191,23 @@ impl<'a> TakeOver<'a> {
     /// Free disk space that the conversion of etcd's data may fill. The space that it needs cannot be checked in advance, because
     /// etcd's database file may consist mostly of free pages.
     fn usable_bytes(&self) -> Result<u64, Error> {
-        let log = self.config.wal_dir.as_deref().filter(|log| log.exists());
+        let log = self.config.log_dir();
         let needed = u64::from(limits::SEGMENT_BYTES) + SPARE_BYTES;
-        if let Some(log) = log.filter(|log| free_bytes(log) < needed) {
-            return Err(Error::NoSpace { path: log.to_owned(), free: free_bytes(log), needed });
+        if self.is_log_apart() && free_bytes(&log) < needed {
+            return Err(Error::NoSpace { free: free_bytes(&log), path: log, needed });
         }
         free_bytes(&self.files.member).checked_sub(self.reserve()).ok_or_else(|| self.no_space())
     }
 
     /// Bytes that the conversion of etcd's data must leave free on the data directory's disk, for Urd's log and checkpoints.
     fn reserve(&self) -> u64 {
-        let log = self.config.wal_dir.as_deref().and_then(device);
-        let is_log_apart = log.is_some() && log != device(&self.files.member);
-        SPARE_BYTES + if is_log_apart { 0 } else { limits::SEGMENT_BYTES.into() }
+        SPARE_BYTES + if self.is_log_apart() { 0 } else { limits::SEGMENT_BYTES.into() }
+    }
+
+    /// Whether the log is on another file system than the store.
+    fn is_log_apart(&self) -> bool {
+        let log = device(&self.config.log_dir());
+        log.is_some() && log != device(&self.files.member)
     }
 
     fn no_space(&self) -> Error {

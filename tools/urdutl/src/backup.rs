@@ -7,7 +7,6 @@
 use std::path::Path;
 
 use futures_lite::future::block_on;
-use urd_config::state_dir;
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::{self, export};
 use urd_store::Store;
@@ -26,7 +25,7 @@ pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure>
     let directory = file.parent().filter(|parent| *parent != Path::new(""));
     let directory = directory.unwrap_or(Path::new("."));
     let data_dir = directory.join("../..");
-    let is_of_member = file.is_symlink() && state_dir(&data_dir).exists();
+    let is_of_member = file.is_symlink() && file.ends_with("db") && is_beside_member(directory);
     let directories = Directories { data_dir, wal_dir: None };
     let member = is_of_member.then(|| Member::open(&directories)).transpose()?;
     let has_log = |member: &Member| member.log_dir.read_dir().is_ok_and(|it| it.count() > 0);
@@ -49,6 +48,11 @@ pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure>
     Database::from_bytes(export::to_bytes(store.publish())).map_err(|error| failure(file, error))
 }
 
+/// Whether the directory `snap` has a member's state directory in it, or beside it as in release 0.2.0.
+fn is_beside_member(snap: &Path) -> bool {
+    ["urd", "../urd"].iter().any(|state| snap.join(state).exists())
+}
+
 fn without_log(file: &Path, store: Store, accepts_loss: bool) -> Result<Store, Failure> {
     let (file, revision) = (file.display(), store.view().revision());
     let text = format!(
@@ -56,7 +60,7 @@ fn without_log(file: &Path, store: Store, accepts_loss: bool) -> Result<Store, F
     );
     if !accepts_loss {
         return Err(Failure::Unusable(format!(
-            "{text}. For a backup, use `etcdctl snapshot save`, or copy the whole directory `member` of a stopped member. \
+            "{text}. For a backup, use `etcdctl snapshot save`, or copy member/snap and member/wal of a stopped member. \
              `snapshot restore --skip-hash-check` restores this file as it is"
         )));
     }
@@ -66,8 +70,8 @@ fn without_log(file: &Path, store: Store, accepts_loss: bool) -> Result<Store, F
 
 fn only_a_list(file: &Path) -> Failure {
     Failure::Unusable(format!(
-        "{} is a checkpoint of Urd, which only lists other files. For a backup, use `etcdctl snapshot save`, or copy the whole \
-         directory `member` of a stopped member",
+        "{} is a checkpoint of Urd, which only lists other files. For a backup, use `etcdctl snapshot save`, or copy \
+         member/snap and member/wal of a stopped member",
         file.display()
     ))
 }

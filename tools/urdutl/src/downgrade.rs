@@ -1,10 +1,10 @@
-//! `urdutl downgrade`: writes a member's store in the format of the releases before the present engine.
+//! `urdutl downgrade`: gives a member's files the places and the format that earlier releases need.
 
 use std::io::Write;
 
 use futures_lite::future::block_on;
 use urd::server::data_dir::DataDir;
-use urd_base::version::Feature;
+use urd_base::version::{Feature, PREVIOUS_RELEASE};
 use urd_store::storage;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
@@ -13,8 +13,9 @@ use crate::member::{Directories, Member, check_store};
 
 /// Make a stopped member's data readable for an earlier release of Urd
 ///
-/// The earlier release must understand the cluster version, which `status` prints. Needs free disk space of up to twice the
-/// data's size. An interruption loses nothing. The next start of this release converts the data again.
+/// The earlier release must understand the cluster version, which `status` prints. Below cluster version 11, this needs free
+/// disk space of up to twice the data's size. An interruption loses nothing. The next start of this release converts the data
+/// again.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -33,7 +34,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         member.change_store(async |disk| Ok(urd_engine::remove_files(disk).await?))?;
     } else {
         let version = member.replayed()?.members().version();
-        if version.has(Feature::FileSnapshots) {
+        if version > PREVIOUS_RELEASE {
             return Err(Failure::Unusable(format!(
                 "{place} has cluster version {version}, which no earlier release understands. Nothing was changed. To go back, use \
                  a copy of the data from before the upgrade"
@@ -41,10 +42,11 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         }
         let store = member.store()?;
         check_store(&store)?;
-        // Only a checkpoint needs converting to the earlier release's format. Without one, all data are in the log.
-        if store.statistics().checkpoint > 0 {
+        // Only release 0.1.0 needs a tree, and only in place of a checkpoint. Without one, all data are in the log.
+        if !version.has(Feature::FileSnapshots) && store.statistics().checkpoint > 0 {
             member.change_store(async |disk| Ok(storage::downgrade(disk, &store.view()).await?))?;
         }
     }
+    member.move_back()?;
     Ok(writeln!(out, "{place} has the format of earlier releases")?)
 }

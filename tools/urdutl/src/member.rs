@@ -7,16 +7,16 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use futures_lite::future::block_on;
 use urd::server::admission::disk_file;
-use urd::server::data_dir::{DataDir, StoredIdentity, log_end, log_owner};
+use urd::server::data_dir::{DataDir, StoredIdentity, log_end};
 use urd::server::start::bootstrap;
 use urd_base::ids::MemberId;
 use urd_engine::Engine;
 use urd_member::raft::replay;
 use urd_store::Store;
 use urd_store::storage;
-use urd_wal::Offline;
 use urd_wal::disk::plain::PlainDisk;
 use urd_wal::disk::read_only::ReadOnlyDisk;
+use urd_wal::{Offline, OpenError};
 
 use crate::failure::{Failure, complain};
 
@@ -41,6 +41,7 @@ pub(crate) struct Member {
     data_dir: DataDir,
     /// The directory that has `identity.json`.
     path: PathBuf,
+    wal_dir: Option<PathBuf>,
     pub(crate) log_dir: PathBuf,
     pub(crate) tree_dir: PathBuf,
 }
@@ -55,9 +56,14 @@ impl Member {
 
     pub(crate) fn of(data_dir: DataDir, wal_dir: Option<&Path>) -> Member {
         let path = data_dir.state_dir();
-        let (log_dir, tree_dir) =
-            (urd_config::log_dir(&path, wal_dir), urd_config::tree_dir(&path));
-        Member { data_dir, path, log_dir, tree_dir }
+        let log_dir = data_dir.log_dir(wal_dir);
+        let tree_dir = urd_config::tree_dir(&path);
+        Member { data_dir, path, wal_dir: wal_dir.map(Path::to_owned), log_dir, tree_dir }
+    }
+
+    /// Moves the member's files to where earlier releases find them.
+    pub(crate) fn move_back(mut self) -> Result<(), Failure> {
+        Ok(self.data_dir.move_back(self.wal_dir.as_deref())?)
     }
 
     /// The ids of the member and its cluster, from `identity.json`. `None` if that file does not exist.
@@ -95,12 +101,14 @@ impl Member {
     }
 
     pub(crate) fn log(&self) -> Result<Log, Failure> {
-        log_owner::check_given(&self.path, &self.log_dir)?;
-        let log = block_on(Offline::open(ReadOnlyDisk::new(&self.log_dir)))?;
-        log.warnings().iter().for_each(|warning| warn(warning));
+        self.data_dir.check_log(self.wal_dir.as_deref())?;
         let known_end = log_end::read(&self.path).inspect_err(|warning| warn(warning));
-        log.check_end(known_end.unwrap_or_default())
-            .map_err(|lost| log_end::lost(&self.path, lost))?;
+        let disk = ReadOnlyDisk::new(&self.log_dir);
+        let log = match block_on(Offline::open_reaching(disk, known_end.unwrap_or_default())) {
+            Err(OpenError::LostEnd(lost)) => return Err(log_end::lost(&self.path, lost).into()),
+            opened => opened?,
+        };
+        log.warnings().iter().for_each(|warning| warn(warning));
         Ok(log)
     }
 

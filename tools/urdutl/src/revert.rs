@@ -31,7 +31,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let (path, wal_dir) = (&args.directories.data_dir, args.directories.wal_dir.as_deref());
     let (data_dir, place) = (DataDir::open_existing(path)?, path.display());
-    if data_dir.state_dir() != urd_config::state_dir(path) {
+    if data_dir.is_of_earlier_release() {
         let text = format!("{place} is from an earlier release: start this release on it once");
         return Err(Failure::Unusable(text));
     }

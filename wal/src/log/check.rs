@@ -40,7 +40,7 @@ impl<D: Disk> Log<D> {
     /// that the files reach the last durable position. Must not run together with a [`Prepare`](crate::Prepare), which removes
     /// files.
     pub async fn check(&self) -> Result<Checked, CheckError> {
-        let (scan, _) = recover::examine(&self.disk).await?;
+        let (scan, _) = recover::examine(&self.disk, crate::KnownEnd::default()).await?;
         let durable_end = self.window.durable_end();
         same("durable end", &scan.end().min(durable_end), &durable_end)?;
         if self.in_flight() == 0 {

@@ -6,6 +6,7 @@ use super::read::Entries;
 use crate::disk::ReadDisk;
 use crate::error::{LostEnd, OpenError};
 use crate::format::Position;
+use crate::known_end::KnownEnd;
 use crate::recover::{self, Scan};
 
 /// A closed log for reading. No process may write to it meanwhile.
@@ -18,7 +19,12 @@ pub struct Offline<D> {
 impl<D: ReadDisk> Offline<D> {
     /// Opens a closed write-ahead log for reading: checks all its files, and changes none.
     pub async fn open(disk: D) -> Result<Offline<D>, OpenError> {
-        let (scan, warnings) = recover::examine(&disk).await?;
+        Offline::open_reaching(disk, KnownEnd::default()).await
+    }
+
+    /// Opens a closed log that must reach `known_end`, as [`Log::open_reaching`](crate::Log::open_reaching) does.
+    pub async fn open_reaching(disk: D, known_end: KnownEnd) -> Result<Offline<D>, OpenError> {
+        let (scan, warnings) = recover::examine(&disk, known_end).await?;
         Ok(Offline { disk, scan, warnings })
     }
 

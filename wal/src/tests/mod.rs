@@ -6,6 +6,7 @@ mod crash;
 mod damage;
 mod faults;
 mod layout;
+mod live_copy;
 mod offline;
 mod table;
 

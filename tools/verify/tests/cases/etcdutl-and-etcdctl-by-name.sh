@@ -41,9 +41,9 @@ ends 128 "" etcdutl snapshot restore
 ends 128 "" etcdutl snapshot restore backup.db --bump-revision 1
 ends 1 "urdutl export" etcdutl migrate --data-dir data --target-version 3.6
 
-before=$(du -sb data/member/urd/tree | cut -f 1)
+before=$(du -sb data/member/snap/urd/tree | cut -f 1)
 ends 0 "" etcdutl defrag --data-dir data
-[ "$(du -sb data/member/urd/tree | cut -f 1)" -lt "$before" ] || wrong "the store is no smaller after defrag"
+[ "$(du -sb data/member/snap/urd/tree | cut -f 1)" -lt "$before" ] || wrong "the store is no smaller after defrag"
 serve
 ends 0 "$hash" etcdctl endpoint hashkv --rev 4
 ends 0 2 etcdctl get b

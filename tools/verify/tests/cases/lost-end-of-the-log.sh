@@ -7,7 +7,7 @@ refused() {
     member "${FLAGS[@]}"
     healthy && wrong "$1: it serves"
     wait "$pid" && wrong "$1: exit code 0"
-    tail -n 1 "$T/m.log" | grep -q "the end of the log is lost.*remove $T/data/member/urd/log-end" || wrong "$1: $(last_words)"
+    tail -n 1 "$T/m.log" | grep -q "the end of the log is lost.*remove $T/data/member/snap/urd/log-end" || wrong "$1: $(last_words)"
     "$URDUTL" check --data-dir "$T/data" --wal-dir "$T/wal" >"$T/out" 2>&1
     [ $? = 1 ] && grep -q "the end of the log is lost" "$T/out" || wrong "$1: urdutl check: $(last_words "$T/out")"
 }
@@ -38,6 +38,6 @@ kill -9 "$pid"
 wait "$pid" 2>/dev/null
 rm "$(grep -la value-fourth "$T"/wal/*.segment)"
 refused "the last file is missing after a kill"
-rm "$T/data/member/urd/log-end"
+rm "$T/data/member/snap/urd/log-end"
 serve "${FLAGS[@]}"
 [ "$(etcdctl get third --print-value-only)" = value-third ] || wrong "the rest of the log is not served"

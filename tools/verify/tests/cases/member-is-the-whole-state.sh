@@ -28,6 +28,10 @@ for log in "" "$T/log"; do
     stop
     rm -r "$T/data/member"
 done
+member "${FIRST[@]}" --wal-dir "$T/log"
+wait "$pid" && wrong "a log without its member becomes an empty cluster"
+last_words | grep -q "$T/log holds a member's log" || wrong "the log is not named: $(last_words)"
+rm -r "$T/log"
 serve "${FIRST[@]}" --wal-dir "$T/log"
 [ -z "$(value)" ] || wrong "the removed member's log is replayed"
 put new

@@ -1,6 +1,6 @@
 #!/bin/bash
-# The files of an earlier release move to member/urd. The server is killed before each call that changes a name. Then an
-# earlier release must find all of its files or a newer format, and the next start must complete the move.
+# The files of an earlier release move to member/snap and member/wal. The server is killed before each call that changes a name.
+# Then the earlier release must find all of its files or refuse them, and the next start must complete the move.
 URD_TEST_MEMORY= . "$(dirname "$0")/preamble.sh"
 cc -shared -fPIC -o "$T/kill.so" -x c - <<'END' || wrong "cannot compile"
 #include <fcntl.h>
@@ -12,6 +12,7 @@ cc -shared -fPIC -o "$T/kill.so" -x c - <<'END' || wrong "cannot compile"
 static void count(void) { static int calls; if (++calls == atoi(getenv("KILL_AT"))) raise(SIGKILL); }
 int mkdir(const char *path, mode_t mode) { count(); return mkdirat(AT_FDCWD, path, mode); }
 int rename(const char *from, const char *to) { count(); return renameat(AT_FDCWD, from, AT_FDCWD, to); }
+int unlink(const char *path) { count(); return unlinkat(AT_FDCWD, path, 0); }
 int symlink(const char *target, const char *path) { count(); return symlinkat(target, AT_FDCWD, path); }
 END
 FILES=(identity.json tree/checkpoint wal/0000000000000001.segment migrated)
@@ -23,15 +24,31 @@ has_all() { for file in "${FILES[@]}"; do cmp -s "$T/flat/$file" "$1/$file" || r
 START=("$URD" --data-dir "$T/data" --listen-client-urls "https://127.0.0.1:$C" --advertise-client-urls "https://127.0.0.1:$C"
     --cert-file "$T/missing" --key-file "$T/missing")
 
-for nth in $(seq 30); do
-    rm -rf "$T/data" && cp -r "$T/flat" "$T/data"
-    { KILL_AT=$nth LD_PRELOAD=$T/kill.so "${START[@]}"; } 2>"$T/m.log"
-    [ $? = 137 ] || break
-    has_all "$T/data" || grep -q '"format":4' "$T/data/identity.json" || wrong "kill $nth: an earlier release finds a part"
-    "${START[@]}" 2>"$T/m.log"
-    has_all "$T/data/member/urd" && has_all "$T/data" || wrong "kill $nth: the move is not completed: $(last_words)"
+is_moved() {
+    [ ! -L "$T/data/member/wal" ] && [ "$(ls "$T/data/member" | xargs)" = "snap wal" ] || return 1
+    rm -rf "$T/found" && cp -r "$T/data/member/snap/urd" "$T/found" && cp -r "$T/data/member/wal" "$T/found" && has_all "$T/found"
+}
+# Release 0.1.0 refuses a newer format. Release 0.2.0 refuses a `db` that is not its own.
+suits_flat() { has_all "$T/data" || grep -q '"format":4' "$T/data/identity.json"; }
+suits_nested() { has_all "$T/data/member/urd" || { [ -e "$T/data/member/snap/db" ] && [ ! -e "$T/data/member/urd" ]; }; }
+suits_linked() { suits_flat && suits_nested; }
+
+mkdir -p "$T/nested/member/snap/.touch" && cp -r "$T/flat" "$T/nested/member/urd"
+ln -s urd/wal "$T/nested/member/wal" && ln -s ../urd/tree/checkpoint "$T/nested/member/snap/db"
+# Release 0.2.0 has moved this one.
+cp -a "$T/nested" "$T/linked" && (cd "$T/linked" && ln -s member/urd/{identity.json,tree,wal,migrated} .)
+
+for layout in flat nested linked; do
+    for nth in $(seq 50); do
+        rm -rf "$T/data" && cp -a "$T/$layout" "$T/data"
+        { KILL_AT=$nth LD_PRELOAD=$T/kill.so "${START[@]}"; } 2>"$T/m.log"
+        [ $? = 137 ] || break
+        "suits_$layout" || wrong "$layout, kill $nth: an earlier release finds a part"
+        "${START[@]}" 2>"$T/m.log"
+        is_moved || wrong "$layout, kill $nth: the move is not completed: $(last_words)"
+    done
+    [ "$nth" -ge 5 ] && [ "$nth" -lt 50 ] && is_moved || wrong "$layout: the move has $nth steps: $(last_words)"
 done
-[ "$nth" -ge 12 ] && [ "$nth" -lt 30 ] || wrong "the move has $nth steps: $(last_words)"
 
 # An earlier release that still runs holds LOCK.
 rm -rf "$T/data" && cp -r "$T/flat" "$T/data"

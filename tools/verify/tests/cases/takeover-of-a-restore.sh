@@ -33,7 +33,7 @@ has_uncommitted() {
     for n in "${others[@]}"; do end KILL "$n"; done
     ctl $leader role add uncommitted >/dev/null 2>&1
     end KILL $leader
-    grep -rqa uncommitted "$T/m$leader/member/urd/wal" && return
+    grep -rqa uncommitted "$T/m$leader/member/wal" && return
     for n in 0 1 2; do start "$URD" $n; done
     false
 }

@@ -326,7 +326,7 @@ async fn damage_in_the_log_is_named() {
     let data = server.data_directory();
     // A value with later writes after it: it was acknowledged.
     let needle = format!("value {}", PUTS - 5).into_bytes();
-    let log = files(&data.join("member/urd/wal"));
+    let log = files(&data.join("member/wal"));
     let place = log.iter().find_map(|(path, bytes)| {
         let at = memchr::memmem::find(bytes, &needle)?;
         path.extension().is_some_and(|it| it == "segment").then_some((path, at as u64))
@@ -356,8 +356,9 @@ async fn a_missing_checkpoint_is_reported() {
     let Filled { mut server, .. } = filled().await;
     server.kill();
     let data = server.data_directory().to_owned();
-    let log = data.join("member/urd/wal");
-    let before: Vec<PathBuf> = files(&log).into_keys().collect();
+    let log = data.join("member/wal");
+    let is_segment = |path: &PathBuf| path.extension().is_some_and(|it| it == "segment");
+    let before: Vec<PathBuf> = files(&log).into_keys().filter(is_segment).collect();
     // The next start uses new segments. The old ones are removed after a checkpoint.
     server.restart();
     let mut client = Client::connect(&server.endpoint()).await;
@@ -369,16 +370,19 @@ async fn a_missing_checkpoint_is_reported() {
     });
     server.kill();
     well(&["check"], &data);
-    std::fs::write(data.join("member/urd/tree/checkpoint"), b"").expect("write a file of ours");
+    std::fs::write(data.join("member/snap/urd/tree/checkpoint"), b"")
+        .expect("write a file of ours");
     complains(&["check"], &data, 1, &["the log holds entries ", "the last applied entry is 1"]);
     complains(&["hashkv"], &data, 1, &["the last applied entry is 1"]);
 
-    std::fs::remove_dir_all(&log).expect("remove a directory of ours");
-    std::fs::create_dir(&log).expect("make a directory of ours");
+    for segment in files(&log).into_keys().filter(is_segment) {
+        std::fs::remove_file(segment).expect("remove a file of ours");
+    }
     complains(&["check"], &data, 1, &["the end of the log is lost"]);
-    std::fs::remove_file(data.join("member/urd/log-end")).expect("remove a file of ours");
+    std::fs::remove_file(data.join("member/snap/urd/log-end")).expect("remove a file of ours");
     assert!(well(&["check"], &data).starts_with("checkpoint: none\n"), "nothing is sound");
-    std::fs::remove_file(data.join("member/urd/identity.json")).expect("remove a file of ours");
+    std::fs::remove_file(data.join("member/snap/urd/identity.json"))
+        .expect("remove a file of ours");
     complains(&["check"], &data, 1, &["no identity.json"]);
 }
 

@@ -58,7 +58,7 @@ async fn await_scrub(
     let since = SystemTime::now();
     let is_done =
         |file: fs::Metadata| file.len() == 0 && file.modified().is_ok_and(|it| it > since);
-    while !fs::metadata(data.join("member/urd/scrubbed")).is_ok_and(is_done) {
+    while !fs::metadata(urd_config::state_dir(data).join("scrubbed")).is_ok_and(is_done) {
         cluster.check_running()?;
         if begun.elapsed() > SETTLE_TIMEOUT {
             return Err(format!("{} is not whole in time:\n{}", name(nth), cluster.log_end(nth)));
@@ -70,7 +70,7 @@ async fn await_scrub(
 
 /// Returns what it has done.
 fn harm(data: &Path, rng: &mut Rng) -> io::Result<String> {
-    let state = data.join("member/urd");
+    let state = urd_config::state_dir(data);
     let kind = rng.u32(..10);
     if kind == 0 {
         // The member may create files meanwhile.
@@ -79,7 +79,11 @@ fn harm(data: &Path, rng: &mut Rng) -> io::Result<String> {
         fs::remove_dir_all(away).ok();
         return Ok("wipe the directory".to_owned());
     }
-    let directory = state.join(["tree", "tree", "tree", "wal", "wal", ""][rng.usize(..6)]);
+    let directory = match rng.usize(..6) {
+        0..3 => urd_config::tree_dir(&state),
+        3..5 => urd_config::log_dir(data, None),
+        _ => state,
+    };
     let files = fs::read_dir(directory)?.flatten().map(|entry| entry.path());
     let is_data =
         |path: &PathBuf| path.is_file() && !path.ends_with("LOCK") && !path.ends_with("scrubbed");
@@ -89,7 +93,7 @@ fn harm(data: &Path, rng: &mut Rng) -> io::Result<String> {
     // Most of a segment of the log is empty.
     let used = bytes.iter().rposition(|byte| *byte != 0).ok_or(io::ErrorKind::NotFound)?;
     let at = (rng.usize(..=used)..).find(|at| bytes[*at] != 0).unwrap_or(used);
-    let shown = path.strip_prefix(&state).unwrap_or(&path).display();
+    let shown = path.strip_prefix(data).unwrap_or(&path).display();
     match kind {
         1 | 2 => fs::remove_file(&path).map(|()| format!("remove {shown}")),
         3 | 4 => file.set_len(at as u64).map(|()| format!("cut {shown} at {at}")),

@@ -19,9 +19,18 @@ fn value(name: &str) -> Vec<u8> {
     format!("the {name} value to be hurt").into_bytes()
 }
 
+/// Removes a member's log, but not the file that pairs its directory with the member.
+fn remove_segments(data: &Path) {
+    for file in std::fs::read_dir(data.join("member/wal")).expect("list it").flatten() {
+        if !urd_wal::is_owner_file(&file.file_name().to_string_lossy()) {
+            std::fs::remove_file(file.path()).expect("remove");
+        }
+    }
+}
+
 /// Flips a bit of `text` in each file of a member's directory with this ending. Returns the last such file.
 fn flip(data: &Path, (directory, ending): (&str, &str), text: &[u8]) -> PathBuf {
-    let files = std::fs::read_dir(data.join("member/urd").join(directory)).expect("list it");
+    let files = std::fs::read_dir(data.join("member").join(directory)).expect("list it");
     let files = files.map(|entry| entry.expect("an entry").path());
     let flipped = files.filter(|path| path.to_string_lossy().ends_with(ending)).filter(|path| {
         let bytes = std::fs::read(path).unwrap_or_default();
@@ -32,8 +41,8 @@ fn flip(data: &Path, (directory, ending): (&str, &str), text: &[u8]) -> PathBuf 
     flipped.max().expect("a file has the text")
 }
 
-const HISTORY: (&str, &str) = ("tree", ".history");
-const INDEX: (&str, &str) = ("tree", ".keys");
+const HISTORY: (&str, &str) = ("snap/urd/tree", ".history");
+const INDEX: (&str, &str) = ("snap/urd/tree", ".keys");
 const LOG: (&str, &str) = ("wal", ".segment");
 
 /// Puts the values, with others after each.
@@ -133,14 +142,12 @@ async fn a_start_repairs_damaged_and_missing_files_under_load() {
     let load = Load::start(&cluster, 4);
     let hurt = cluster.follower().await;
     let data = cluster.data(&hurt);
-    let remove =
-        |name: &str| std::fs::remove_dir_all(data.join("member/urd").join(name)).expect("remove");
     let harms: [&dyn Fn(); 4] = [
         &|| drop(flip(&data, LOG, &value("second"))),
-        &|| remove("wal"),
-        &|| remove("tree"),
+        &|| remove_segments(&data),
+        &|| std::fs::remove_dir_all(data.join("member/snap/urd/tree")).expect("remove"),
         &|| {
-            std::fs::write(data.join("member/urd/identity.json"), "").expect("write");
+            std::fs::write(data.join("member/snap/urd/identity.json"), "").expect("write");
             std::fs::remove_file(store_files(&data, ".history").remove(0).0).expect("remove");
         },
     ];
@@ -195,7 +202,7 @@ async fn different_damage_on_all_members_is_repaired() {
         for (member, name) in cluster.names().iter().zip(NAMES) {
             flip(&cluster.data(member), files, &value(name));
             // So no member runs, from which another one could have a snapshot.
-            std::fs::write(cluster.data(member).join("member/urd/tree/repair.check"), "")
+            std::fs::write(cluster.data(member).join("member/snap/urd/tree/repair.check"), "")
                 .expect("write");
         }
         cluster.names().iter().for_each(|name| cluster.launch(name));
@@ -217,10 +224,10 @@ async fn a_member_without_its_log_gives_no_majority_to_one_that_lags() {
         client.put(put_request(name, &value(name))).await.expect("put");
     }
     wait_for("the file of members", SETTLE_TIMEOUT, || {
-        std::fs::metadata(cluster.data(hurt).join("member/urd/members")).ok()
+        std::fs::metadata(cluster.data(hurt).join("member/snap/urd/members")).ok()
     });
     [hurt, whole].iter().for_each(|name| cluster.kill(name));
-    std::fs::remove_dir_all(cluster.data(hurt).join("member/urd/wal")).expect("remove");
+    remove_segments(&cluster.data(hurt));
     [lagging, hurt].iter().for_each(|name| cluster.launch(name));
     assert_logged("Acknowledged writes may be missing here", || cluster.log(hurt));
     assert!(!cluster.is_healthy(lagging) && !cluster.is_healthy(hurt));

@@ -1,4 +1,4 @@
-//! Data directories of the first release. [`last_release`] has the files of the newest one.
+//! Data directories of the first release. [`later_releases`] has the files of the others.
 //!
 //! `first-release.tar.zst` has the directories of two members, each in a cluster with a learner that was never started.
 //! `stopped` was ended by SIGTERM while the NOSPACE alarm was raised. `killed` was ended by SIGKILL while sixteen
@@ -6,7 +6,7 @@
 //! binary, transactions, leases of some hundred years, and v2 nodes, users and roles. `stopped.txt` and `killed.txt`
 //! have the first release's responses for them.
 
-mod last_release;
+mod later_releases;
 
 use std::fmt::Write as _;
 use std::path::Path;

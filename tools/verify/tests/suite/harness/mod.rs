@@ -136,7 +136,8 @@ pub(crate) fn built(program: &str) -> PathBuf {
 
 /// The files of a member's store whose names end with `ending`, the oldest first, with their lengths.
 pub(crate) fn store_files(data: &std::path::Path, ending: &str) -> Vec<(PathBuf, u64)> {
-    let entries = std::fs::read_dir(data.join("member/urd/tree")).into_iter().flatten().flatten();
+    let entries =
+        std::fs::read_dir(data.join("member/snap/urd/tree")).into_iter().flatten().flatten();
     // A running server may delete one meanwhile.
     let files = entries.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?.len())));
     let mut files: Vec<_> =

@@ -123,7 +123,8 @@ fn a_start_waits_for_the_lock_of_an_ending_process() {
     }
     let mut server = Server::start_fresh(Program::Subject);
     server.kill();
-    let lock = File::open(server.data_directory().join("member/urd/LOCK")).expect("the lock file");
+    let lock =
+        File::open(server.data_directory().join("member/snap/urd/LOCK")).expect("the lock file");
     flock(&lock, FlockOperation::LockExclusive).expect("lock it");
     let held = std::thread::spawn(move || {
         std::thread::sleep(Duration::from_secs(2));

@@ -40,7 +40,7 @@ async fn a_failed_checkpoint_frees_its_space() {
 /// If the disk is filled while the log prepares a segment, the server removes that, and its space is free again.
 fn wait_for_segment(data: &Path, number: u64) {
     wait_for("the log's next segment", READY_TIMEOUT, || {
-        data.join(format!("member/urd/wal/{number:016x}.segment")).exists().then_some(())
+        data.join(format!("member/wal/{number:016x}.segment")).exists().then_some(())
     });
 }
 

@@ -94,7 +94,7 @@ fn packages_keep_data_and_service() {
     assert_eq!(machine.run(get), "value\n");
     let purged = dpkg("--purge urd && test ! -e /etc/default/urd");
     assert!(purged.contains("rm -r /var/lib/urd"), "it names the data: {purged}");
-    machine.run("test -d /var/lib/urd/data/member/urd/wal");
+    machine.run("test -d /var/lib/urd/data/member/wal");
 }
 
 /// Makes versions 1 to 3 of a package whose script enables and starts its service as that of Debian's etcd does.

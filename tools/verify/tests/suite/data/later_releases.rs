@@ -1,10 +1,11 @@
-//! Files of the last release.
+//! Files of the releases `09a1923` (0.1.0) and `a52e3c81` (0.2.0).
 //!
-//! `last-release.tar.zst` has the directory of a member that was `stopped` by SIGTERM, its `archive` and its `snapshot.db`, and
-//! the directory of a member that was `killed` during a compaction and under writes. They have users and roles, compressed
-//! values, long and binary keys, leases, a compacted history and v2 keys.
+//! `COMMIT.tar.zst` has the directory of a member that was `stopped` by SIGTERM, its `archive` and its `snapshot.db`, and the
+//! directory of a member that was `killed` around a compaction. They have users and roles, compressed values, long and binary
+//! keys, leases, a compacted history and v2 keys. `a52e3c81` also has a member that has `taken` over from etcd 3.4.
 //!
-//! The files in `last-release` have that release's responses. `URD_TEST_RECORD=1` writes them, with that release in `URD_BIN`.
+//! The files in `COMMIT` have that release's responses. `URD_TEST_RECORD=1` writes them, with that release in `URD_BIN`.
+//! The two restores of `a52e3c81` were recorded with 0.3.0; that of the snapshot equals the release's responses for `stopped`.
 
 use std::fmt::{self, Write as _};
 use std::path::Path;
@@ -24,36 +25,54 @@ use crate::harness::{
     Client, Launch, Program, Server, get_request, http, only_urd, put_request, scratch_directory,
 };
 
-const FILES: &str = "last-release.tar.zst";
 /// Revisions before the newest one from which a watch starts.
 const WATCHED: i64 = 400;
 
-#[tokio::test]
-async fn directory_of_a_stopped_member_opens_with_all_data() {
-    opens_whole("stopped", |directory| unpack(FILES, "stopped", directory)).await;
+/// The tests that the files of each release must pass.
+macro_rules! tests_of {
+    ($release:literal) => {
+        use super::{opens_whole, restore};
+
+        #[tokio::test]
+        async fn directory_of_a_stopped_member_opens_with_all_data() {
+            opens_whole($release, "stopped", "stopped", |_| {}).await;
+        }
+
+        #[tokio::test]
+        async fn directory_of_a_killed_member_opens_with_all_data() {
+            opens_whole($release, "killed", "killed", |_| {}).await;
+        }
+
+        #[tokio::test]
+        async fn snapshot_is_restored_with_all_data() {
+            opens_whole($release, "snapshot.db", "from-snapshot", |directory| {
+                restore(directory, "snapshot restore snapshot.db --data-dir=from-snapshot");
+            })
+            .await;
+        }
+
+        #[tokio::test]
+        async fn archive_is_restored_with_all_data() {
+            opens_whole($release, "archive", "from-archive", |directory| {
+                let flags = "--archive=archive --to-revision=1500 --data-dir=from-archive";
+                restore(directory, &format!("restore {flags}"));
+            })
+            .await;
+        }
+    };
 }
 
-#[tokio::test]
-async fn directory_of_a_killed_member_opens_with_all_data() {
-    opens_whole("killed", |directory| unpack(FILES, "killed", directory)).await;
+mod of_0_1 {
+    tests_of!("09a1923");
 }
 
-#[tokio::test]
-async fn snapshot_is_restored_with_all_data() {
-    opens_whole("from-snapshot", |directory| {
-        unpack(FILES, "snapshot.db", directory);
-        restore(directory, "snapshot restore snapshot.db --data-dir=from-snapshot");
-    })
-    .await;
-}
+mod of_0_2 {
+    tests_of!("a52e3c81");
 
-#[tokio::test]
-async fn archive_is_restored_with_all_data() {
-    opens_whole("from-archive", |directory| {
-        unpack(FILES, "archive", directory);
-        restore(directory, "restore --archive=archive --to-revision=1500 --data-dir=from-archive");
-    })
-    .await;
+    #[tokio::test]
+    async fn directory_that_was_taken_over_opens_with_all_data() {
+        opens_whole("a52e3c81", "taken", "taken", |_| {}).await;
+    }
 }
 
 /// Runs the `urdutl` beside the subject in `directory`.
@@ -64,13 +83,14 @@ fn restore(directory: &Path, arguments: &str) {
     run(urdutl.arg(format!("--initial-cluster={NAME}={PEER_URL}"))).expect("restore");
 }
 
-/// Starts a member on the data directory `name`, which `prepare` makes in the directory that it gets. The member must respond as
-/// the release did, also after a put and a restart.
-async fn opens_whole(name: &str, prepare: impl FnOnce(&Path)) {
+/// Unpacks the release's `file`, and starts a member on the data directory `name`, which is that file or which `prepare` makes
+/// beside it. The member must respond as the release did, also after a put and a restart.
+async fn opens_whole(release: &str, file: &str, name: &str, prepare: impl FnOnce(&Path)) {
     if only_urd("the files are Urd's") {
         return;
     }
     let scratch = scratch_directory();
+    unpack(&format!("{release}.tar.zst"), file, scratch.path());
     prepare(scratch.path());
     let mut server = Launch::new(Program::Subject)
         .name(NAME)
@@ -81,7 +101,7 @@ async fn opens_whole(name: &str, prepare: impl FnOnce(&Path)) {
     let mut found = String::new();
     transcript(&mut server, &mut found).await.expect("write to a string");
 
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/data/last-release");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/data").join(release);
     let path = folder.join(name).with_extension("txt");
     if std::env::var_os("URD_TEST_RECORD").is_some() {
         std::fs::write(&path, &found).expect("write the responses");

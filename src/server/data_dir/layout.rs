@@ -1,0 +1,55 @@
+//! Tells which release has laid out a data directory.
+
+use std::path::{Path, PathBuf};
+
+use urd_config::{state_dir, tree_dir};
+use urd_store::storage::CHECKPOINT_FILE;
+
+use super::error::DataDirError;
+use super::files::{MEMBERS, has_log, names};
+use super::identity::IDENTITY;
+use super::{flat, log_move, nested};
+
+/// Where a data directory has the files of its member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Layout {
+    /// In `member/snap` and `member/wal`, or there is no member yet.
+    Current,
+    /// In `member/urd`, as release 0.2.0 has them.
+    Nested,
+    /// Directly in the data directory, as release 0.1.0 has them.
+    Flat,
+    /// The move of the files of release 0.1.0 was interrupted.
+    Moving,
+}
+
+impl Layout {
+    pub(super) fn of(data_dir: &Path) -> Result<Self, DataDirError> {
+        Ok(if flat::is_moving(data_dir) {
+            Self::Moving
+        } else if flat::has_member(data_dir)? {
+            Self::Flat
+        } else if has_member(&nested::directory(data_dir)) {
+            Self::Nested
+        } else {
+            Self::Current
+        })
+    }
+
+    /// The directory with the member's identity and `tree`.
+    pub(super) fn state_dir(self, data_dir: &Path) -> PathBuf {
+        match self {
+            Self::Current => state_dir(data_dir),
+            Self::Nested => nested::directory(data_dir),
+            Self::Flat | Self::Moving => data_dir.to_owned(),
+        }
+    }
+}
+
+/// Whether a state directory has a member's identity or data. Until it has, a start there is a first one.
+pub fn has_member(state: &Path) -> bool {
+    let files = [state.join(IDENTITY), state.join(MEMBERS), tree_dir(state).join(CHECKPOINT_FILE)];
+    files.iter().any(|file| file.exists())
+        || has_log(&log_move::packed(state))
+        || names(&tree_dir(state)).any(|name| name.ends_with(".history"))
+}
