@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 use urd_store::View;
-use urd_store::history::{MARKS_MAX, Mark};
+use urd_store::history::Mark;
 
 /// The newest marks of a store. A member without a store has none, and agrees with all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,7 +14,7 @@ pub struct Marks {
     /// The index and the term of the store's last entry.
     pub applied: u64,
     pub term: u64,
-    /// In the order of the log. At most [`MARKS_MAX`].
+    /// In the order of the log. At most [`MARKS_MAX`](urd_store::history::MARKS_MAX).
     pub newest: Vec<Mark>,
 }
 
@@ -38,9 +38,8 @@ impl Marks {
         if self.applied.checked_add(1) == Some(mark.index) {
             return self.term != mark.term;
         }
-        let is_full = self.newest.len() >= MARKS_MAX;
-        let is_forgotten =
-            is_full && self.newest.first().is_some_and(|oldest| mark.index < oldest.index);
-        mark.index <= self.applied && !is_forgotten && !self.newest.contains(mark)
+        // A store has dropped its oldest marks, or has lost all on its way through etcd's files.
+        let is_covered = self.newest.first().is_some_and(|oldest| oldest.index <= mark.index);
+        is_covered && mark.index <= self.applied && !self.newest.contains(mark)
     }
 }

@@ -117,6 +117,11 @@ impl NewMember {
         Ok(member)
     }
 
+    /// The future directory of the member's identity.
+    pub fn state_dir(&self) -> PathBuf {
+        self.lock.state_dir()
+    }
+
     /// The directory of the future store.
     pub fn tree_dir(&self) -> PathBuf {
         tree_dir(&self.lock.state_dir())

@@ -20,6 +20,7 @@ use urd_member::raft::{Fatal, replay};
 use urd_store::Store;
 
 use super::files::Files;
+use super::unused::RaftEnd;
 use crate::server::data_dir::{DataDirError, StoredIdentity, etcd_paths, has_member};
 
 /// Why a member's data were not converted back to etcd's files.
@@ -94,23 +95,22 @@ impl Revert {
         }
         self.files.remove_exported()?;
         let drops_v2 = !options.has_v2 && member.store.view().v2_has_nodes();
-        if drops_v2 || !self.is_unchanged(&member) {
+        let end = raft_end(&member);
+        if drops_v2 || !self.is_unchanged(&end) {
             self.export(member, options)?;
         }
+        end.write(&urd_config::state_dir(&self.files.data_dir))?;
         self.files.switch_to_etcd()?;
         Ok(self.files.reverted())
     }
 
     /// Whether the member's term, vote and last entry still match etcd's original files, which can then be restored as they are.
-    fn is_unchanged(&self, member: &Member) -> bool {
-        let Member { identity, hard_state, store, tail } = member;
-        let applied = Position { index: store.applied().0, term: store.term().0 };
-        let last = tail.last().map_or(applied, |it| Position { index: it.index, term: it.term });
+    fn is_unchanged(&self, end: &RaftEnd) -> bool {
         let Some(log) = self.files.kept_log() else { return false };
         let Ok(kept) = Source::open(&self.files.kept(), Some(&log)) else { return false };
-        kept.log.owner == owner(identity)
-            && kept.end().is_ok_and(|(state, end)| {
-                (state.term, state.vote, end) == (hard_state.term, hard_state.vote, last)
+        kept.log.owner == end.owner
+            && kept.end().is_ok_and(|(state, last)| {
+                (state.term, state.vote, last) == (end.term, end.vote, end.last)
             })
     }
 
@@ -133,6 +133,13 @@ impl Revert {
         }
         Ok(new_member::write_with(&view, &raft, options.has_v2, &self.files.exported())?)
     }
+}
+
+fn raft_end(member: &Member) -> RaftEnd {
+    let Member { identity, hard_state, store, tail } = member;
+    let applied = Position { index: store.applied().0, term: store.term().0 };
+    let last = tail.last().map_or(applied, |it| Position { index: it.index, term: it.term });
+    RaftEnd { owner: owner(identity), term: hard_state.term, vote: hard_state.vote, last }
 }
 
 fn owner(identity: &StoredIdentity) -> Owner {

@@ -40,6 +40,7 @@
 pub mod back;
 mod error;
 mod files;
+mod unused;
 
 use std::io;
 use std::path::Path;
@@ -57,8 +58,11 @@ use urd_formats::etcd::import::{self, Continuation, Source};
 use urd_formats::etcd::wal::message::Owner;
 use urd_formats::etcd::{self, restore};
 use urd_member::raft::entry;
+use urd_store::Store;
 
 use self::files::Files;
+use self::unused::RaftEnd;
+use super::admission::disk_file;
 use super::data_dir::{DataDirError, StoredIdentity, free_bytes, has_log, log_owner};
 use super::error::RunError;
 use super::shard::shared::unix_nanoseconds;
@@ -165,6 +169,13 @@ impl<'a> TakeOver<'a> {
             source.resume(&mut store, unix_nanoseconds(), self.config.max_learners)?;
         let hard_state = HardState { term: state.term, vote: state.vote, ..HardState::default() };
 
+        let end = RaftEnd {
+            owner: Owner { member: own, cluster },
+            term: state.term,
+            vote: state.vote,
+            last,
+        };
+        self.keep_disk(&end, &member, &mut store)?;
         if store.members().get(MemberId(own)).is_none() && !store.is_removed(MemberId(own)) {
             tracing::warn!("etcd had not joined its cluster yet: this member begins without data");
             return Ok(member.finish_with(None, &hard_state, &[])?);
@@ -186,6 +197,18 @@ impl<'a> TakeOver<'a> {
         let entries = entries.collect::<Result<Vec<_>, _>>()?;
         let hard_state = HardState { commit: state.commit, ..hard_state };
         Ok(member.finish_with(Some(store), &hard_state, &entries)?)
+    }
+
+    /// Gives the member its former disk and log again, if etcd [has not used](unused) its files since a revert.
+    fn keep_disk(
+        &self,
+        end: &RaftEnd,
+        member: &NewMember,
+        store: &mut Store,
+    ) -> Result<(), DataDirError> {
+        let Some(record) = end.record(&self.files.reverted())? else { return Ok(()) };
+        record.log.into_iter().for_each(|log| store.found(log));
+        disk_file::write(&member.state_dir(), &record)
     }
 
     /// Free disk space that the conversion of etcd's data may fill. The space that it needs cannot be checked in advance, because

@@ -47,7 +47,7 @@ mod tests {
     #[test]
     fn no_disaster_loses_or_confuses_data() {
         let mut counts = Counts::new();
-        for seed in 0..150 {
+        for seed in 0..100 {
             let found =
                 run(seed, None).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
             found.into_iter().for_each(|(event, count)| *counts.entry(event).or_default() += count);

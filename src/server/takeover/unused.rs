@@ -1,0 +1,46 @@
+//! Recognizes a member that was reverted, and is taken over again before etcd has used its files.
+//!
+//! The other members may never have been reverted. They know this member's disk and log, so it keeps both. Once etcd has voted or
+//! taken an entry, the members are those of etcd, and get a new history together.
+
+use std::fs;
+use std::path::Path;
+
+use urd_formats::etcd::wal::message::{Owner, Position};
+use urd_member::admission::DiskRecord;
+
+use crate::server::admission::disk_file;
+use crate::server::data_dir::{DataDirError, replace};
+
+const FILE: &str = "reverted-at";
+
+/// The parts of a member's raft state that change when it takes part in a cluster.
+pub(super) struct RaftEnd {
+    pub(super) owner: Owner,
+    pub(super) term: u64,
+    pub(super) vote: u64,
+    pub(super) last: Position,
+}
+
+impl RaftEnd {
+    fn text(&self) -> String {
+        let Self { owner, term, vote, last } = self;
+        format!(
+            "{:x} {:x} {term} {vote:x} {} {}\n",
+            owner.cluster, owner.member, last.index, last.term
+        )
+    }
+
+    /// Records this end in the state directory of a member that is being reverted.
+    pub(super) fn write(&self, state: &Path) -> Result<(), DataDirError> {
+        replace(state, FILE, self.text().as_bytes())
+    }
+
+    /// The record of the disk in the kept directory `reverted`, if its member was reverted at this end.
+    pub(super) fn record(&self, reverted: &Path) -> Result<Option<DiskRecord>, DataDirError> {
+        if !fs::read_to_string(reverted.join(FILE)).is_ok_and(|found| found == self.text()) {
+            return Ok(None);
+        }
+        disk_file::read(reverted)
+    }
+}
