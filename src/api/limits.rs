@@ -29,6 +29,8 @@ pub struct Limits {
     pub v2: bool,
     /// Whether `--enable-v2` was set to true explicitly, not by default. Then v3's authentication does not guard the v2 API.
     pub is_v2_open: bool,
+    /// Whether `--initial-root-password-file` is set. Then the member serves no client while authentication is disabled.
+    pub requires_auth: bool,
     /// `--v2-history`: how many events of the v2 API are kept for watches.
     pub v2_history: u64,
     /// `--enable-pprof`.

@@ -17,6 +17,7 @@ pub mod node;
 pub(crate) mod operations;
 pub mod quota;
 pub mod read;
+mod required_auth;
 pub mod samples;
 pub mod scrubs;
 pub mod state;

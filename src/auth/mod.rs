@@ -1,6 +1,7 @@
 //! Passwords and tokens of etcd's v3 authentication, which prove the user of a request.
 //!
 //! - `passwords` compares passwords with their hashes, and remembers the result for a while.
+//! - `password_file` reads root's first password.
 //! - `simple`: tokens that the log assigns.
 //! - `authenticator`: all of these for one shard.
 //! - `jwt`: signed tokens with the name of their user.
@@ -10,6 +11,7 @@
 
 mod authenticator;
 mod jwt;
+mod password_file;
 mod passwords;
 mod secret;
 mod simple;
@@ -21,6 +23,7 @@ use urd_config::auth::TokenOptions;
 
 pub use self::authenticator::{Authenticator, Now, Proof};
 pub use self::jwt::{Jwt, KeyError};
+pub use self::password_file::{PasswordFileError, read_root_password};
 pub use self::passwords::{Passwords, Permit};
 pub use self::secret::Secret;
 pub use self::simple::{SimpleToken, new_token};

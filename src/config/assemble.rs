@@ -181,7 +181,8 @@ fn auth(settings: &Settings, warnings: &mut Vec<String>) -> Result<auth::Options
         ));
     }
     let bcrypt_cost = bcrypt_cost.unwrap_or(auth::BCRYPT_COST_DEFAULT);
-    Ok(auth::Options { tokens, bcrypt_cost })
+    let root_password_file = settings.path("initial-root-password-file");
+    Ok(auth::Options { tokens, bcrypt_cost, root_password_file })
 }
 
 /// Reads `--v2-history`. The minimum is the number of events that etcd keeps, because clients rely on it.

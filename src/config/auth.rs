@@ -19,6 +19,8 @@ pub struct Options {
     pub tokens: TokenOptions,
     /// `--bcrypt-cost`: the work factor for hashing passwords.
     pub bcrypt_cost: u32,
+    /// `--initial-root-password-file`: the password with which the member enables authentication if it is disabled.
+    pub root_password_file: Option<PathBuf>,
 }
 
 /// The kind of auth token that a login returns, with its settings.

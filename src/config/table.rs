@@ -244,6 +244,8 @@ pub(super) const FLAGS: &[Flag] = &[
         "Seconds after its last use until a simple token expires."),
     used(Auth, "bcrypt-cost", Unsigned, "10",
         "Cost of password hashes, 4 to 31. Each step doubles the time of a login."),
+    used(Auth, "initial-root-password-file", Text, "",
+        "File with root's first password. The member enables authentication before it serves."),
     used(Migration, "migrate-from", Urls, "",
         "Client URLs of a running etcd that this new cluster replaces; see docs/migration.md."),
     used(Migration, "migrate-from-cacert", Text, "",

@@ -63,6 +63,8 @@ pub enum RunError {
     NotAMember { cluster: String },
     #[error(transparent)]
     Tokens(#[from] crate::auth::KeyError),
+    #[error(transparent)]
+    RootPassword(#[from] crate::auth::PasswordFileError),
     #[error("{source} (for {purpose})")]
     Listen {
         /// The flag that names the address which could not be bound.

@@ -29,9 +29,9 @@ tls:
   days: 3650
 
 auth:
-  # A Job creates the user root and enables authentication. Setting this to false later does not disable it.
+  # The members create the user root and enable authentication before they serve. Setting this to false later does not disable it.
   enabled: true
-  # A Secret with root's password as `password`. The chart makes a random password if this is empty.
+  # A Secret with root's first password as `password`. The chart makes a random password if this is empty.
   rootSecret: ""
 
 storage:

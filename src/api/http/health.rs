@@ -13,6 +13,7 @@ use http::{Response, StatusCode};
 use urd_proto::etcdserverpb::AlarmType;
 
 use crate::api::node::{Log, Upkeep, linearizable};
+use crate::api::required_auth;
 use crate::api::v3::migration;
 use crate::rpc::responses::{TEXT, text, with_type};
 
@@ -61,6 +62,12 @@ impl Check {
             Self::NonLearner if node.is_learner() => Err("not supported for learner".to_owned()),
             // `DiskSpace` and `NonLearner` pass unless an arm above has failed them. `Responsive` passes by being run at all.
             Self::DiskSpace | Self::NonLearner | Self::Responsive => Ok(()),
+            // A starting member is exempt: `/health?serializable=true` is a liveness probe in some manifests.
+            Self::SerializableRead | Self::LinearizableRead
+                if required_auth::is_unmet(&**node) && !node.is_starting() =>
+            {
+                unless(Some(required_auth::REASON))
+            }
             Self::SerializableRead => unless(migration::why_incomplete(&**node)),
             Self::LinearizableRead if node.is_starting() => {
                 Err(format!("{}{}", self::STARTING, super::etcd_peers::hint()))

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::user::{Rank, known_rank};
 use crate::api::node::{Log, Upkeep, linearizable};
-use crate::api::{v2, v3};
+use crate::api::{required_auth, v2, v3};
 use crate::rpc::responses::{method_not_allowed, text, with_status};
 
 pub(super) const PATH: &str = "/config/local/log";
@@ -39,7 +39,7 @@ pub(super) async fn serve<N: Log + Upkeep>(
 }
 
 async fn is_root<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> bool {
-    if v3::migration::is_closed(&**node) {
+    if v3::migration::is_closed(&**node) || required_auth::is_unmet(&**node) {
         return false;
     }
     if !node.is_auth_enabled() {

@@ -19,7 +19,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use urd_base::error::Unavailable;
 
 use super::node::Node;
-use super::{console, v2, v3};
+use super::{console, required_auth, v2, v3};
 use crate::rpc::body::Body;
 use crate::rpc::call::Client;
 use crate::rpc::responses::{self, not_found, text};
@@ -76,10 +76,10 @@ async fn serve_clients<N: Node>(
         // Any `OPTIONS` request gets an empty body: a browser's CORS preflight needs only the headers.
         Response::new(Body::Whole(Bytes::new()))
     } else if limits.v2 && v2::is_ours(path) {
-        if v3::migration::is_closed(&**node) {
-            let reason = Status::from(Unavailable::Incomplete).message;
-            let body = serde_json::json!({"message": reason}).to_string();
-            responses::json(StatusCode::SERVICE_UNAVAILABLE, body + "\n").map(Body::Whole)
+        if required_auth::is_unmet(&**node) {
+            unavailable(&required_auth::closed())
+        } else if v3::migration::is_closed(&**node) {
+            unavailable(&Unavailable::Incomplete.into())
         } else {
             v2::serve(node, client, &request).await
         }
@@ -94,4 +94,10 @@ async fn serve_clients<N: Node>(
     };
     response.headers_mut().extend(node.state().origins.fields(request.headers()));
     response
+}
+
+/// The v2 API's response of a member that serves no client.
+fn unavailable(status: &Status) -> Response<Body> {
+    let body = serde_json::json!({"message": status.message}).to_string();
+    responses::json(StatusCode::SERVICE_UNAVAILABLE, body + "\n").map(Body::Whole)
 }

@@ -10,7 +10,7 @@ use http::{Request, header};
 use urd_store::auth::User;
 
 use crate::api::node::{Log, Tasks, linearizable};
-use crate::api::v3;
+use crate::api::{required_auth, v3};
 use crate::auth::Secret;
 use crate::rpc::call::{Client, Credentials};
 use crate::rpc::status::Status;
@@ -63,7 +63,7 @@ pub(in crate::api) enum Rank {
 
 /// The access level of the user whose token is in the request's `Authorization` header.
 pub(in crate::api) async fn rank_of<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> Rank {
-    if v3::migration::is_closed(&**node) {
+    if v3::migration::is_closed(&**node) || required_auth::is_unmet(&**node) {
         return Rank::Nobody;
     }
     if !node.is_auth_enabled() {

@@ -20,6 +20,7 @@ use urd_store::auth::{Auth, Caller};
 use super::kv;
 use super::requests::{decode, is_heavy};
 use crate::api::node::{Node, Serve, Tasks, linearizable};
+use crate::api::required_auth;
 use crate::auth::{Now, Proof, Secret};
 use crate::rpc::call::{Call, Client, Credentials};
 use crate::rpc::layer::{Layer, Step};
@@ -160,6 +161,10 @@ fn go_on<N: Node>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof, serve:
         _ => Ok(()),
     });
     let status = match checked {
+        Ok(()) if method == Method::AuthDisable && node.state().limits.requires_auth => {
+            let denied = auth.check_root(call.reply.caller()).err();
+            denied.map_or_else(required_auth::stays_enabled, Status::from)
+        }
         Ok(()) => return serve(node, call),
         // As in etcd, a validation error has precedence over invalid credentials, unless the request is costly to decode.
         Err(rejected @ (Rejected::InvalidAuthToken | Rejected::UserNameEmpty))

@@ -149,7 +149,7 @@ fn role(
 }
 
 /// Encodes a change of users and roles for the log.
-async fn encode<N: Tasks>(node: &Rc<N>, request: &AuthRequest) -> Result<Bytes, Status> {
+pub(crate) async fn encode<N: Tasks>(node: &Rc<N>, request: &AuthRequest) -> Result<Bytes, Status> {
     await_feature(node, Feature::Authentication, "users and roles").await?;
     let mut message = BytesMut::with_capacity(request.encoded_len());
     request.encode(&mut message);
@@ -160,7 +160,7 @@ async fn encode<N: Tasks>(node: &Rc<N>, request: &AuthRequest) -> Result<Bytes, 
 }
 
 /// Hashes a password with bcrypt, and encodes the hash in base64, the form that raft entries have.
-async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, Status> {
+pub(crate) async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, Status> {
     let authenticator = &node.state().authenticator;
     if password.len() > Passwords::BYTES_MAX {
         let text = format!("bcrypt: password length exceeds {} bytes", Passwords::BYTES_MAX);

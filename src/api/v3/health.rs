@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::or;
@@ -13,14 +14,23 @@ use urd_proto::grpc_health_v1::{
 
 use super::requests::decode;
 use crate::api::node::{State, Tasks, after};
+use crate::api::required_auth;
 use crate::rpc::encoded::Encoded;
 use crate::rpc::reply::Reply;
 use crate::rpc::status::{Code, Status};
 
-/// The health status: serving, unless a migration's copy of etcd is incomplete. As in etcd, no leader is needed: serializable
-/// reads still work, and probes would otherwise restart the remaining members of a cluster that has lost its quorum.
-fn response(is_incomplete: bool) -> HealthCheckResponse {
-    let status = if is_incomplete { ServingStatus::NotServing } else { ServingStatus::Serving };
+/// Interval at which a health watch checks whether authentication is enabled, on a member that requires it.
+const AUTH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Whether a migration's copy of etcd is incomplete, or the member requires authentication and it is disabled.
+fn refuses_reads<N: State>(node: &N) -> bool {
+    node.state().migration.is_incomplete() || required_auth::is_unmet(node)
+}
+
+/// The health status. As in etcd, no leader is needed: serializable reads still work, and probes would otherwise restart the
+/// remaining members of a cluster that has lost its quorum.
+fn response(is_refusing: bool) -> HealthCheckResponse {
+    let status = if is_refusing { ServingStatus::NotServing } else { ServingStatus::Serving };
     HealthCheckResponse { status: status.into() }
 }
 
@@ -29,13 +39,13 @@ pub fn check<N: State>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
     if !decode::<HealthCheckRequest>(message)?.service.is_empty() {
         return Err(Status::new(Code::NotFound, "unknown service"));
     }
-    Ok(Encoded::new(&response(node.state().migration.is_incomplete())))
+    Ok(Encoded::new(&response(refuses_reads(node))))
 }
 
 /// Answers `Health.List` with only the status of the whole server, under the empty service name.
 pub fn list<N: State>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
     let HealthListRequest {} = decode(message)?;
-    let statuses = [(String::new(), response(node.state().migration.is_incomplete()))].into();
+    let statuses = [(String::new(), response(refuses_reads(node)))].into();
     Ok(Encoded::new(&HealthListResponse { statuses }))
 }
 
@@ -45,16 +55,22 @@ pub fn watch<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
         Ok(request) => request.service.is_empty(),
         Err(status) => return reply.fail(status),
     };
-    let mut is_incomplete = node.state().migration.is_incomplete();
+    let mut is_refusing = refuses_reads(&**node);
     let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
     let mut stream = reply.stream();
-    stream.send(Encoded::new(&if is_known { response(is_incomplete) } else { unknown }));
+    stream.send(Encoded::new(&if is_known { response(is_refusing) } else { unknown }));
     let working = Rc::clone(node);
     node.spawn(async move {
         loop {
             let changed = async {
-                let migration = &working.state().migration;
-                migration.wait_for(|now| is_known && now.is_incomplete() != is_incomplete).await;
+                if working.state().limits.requires_auth {
+                    while !is_known || refuses_reads(&*working) == is_refusing {
+                        working.sleep(AUTH_INTERVAL).await;
+                    }
+                } else {
+                    let migration = &working.state().migration;
+                    migration.wait_for(|now| is_known && now.is_incomplete() != is_refusing).await;
+                }
                 Event::Changed
             };
             let stopped = after(working.drained(), Event::Stopped);
@@ -63,10 +79,10 @@ pub fn watch<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
             match or(cancelled, or(stopped, changed)).await {
                 Event::Cancelled => return,
                 Event::Stopped => return stream.finish(Unavailable::Stopped.into()),
-                Event::Changed => is_incomplete = !is_incomplete,
+                Event::Changed => is_refusing = !is_refusing,
             }
-            // No flow control is needed: the status changes only when a migration's copy of etcd begins or ends.
-            stream.send(Encoded::new(&response(is_incomplete)));
+            // No flow control is needed: the status changes only with a migration's phase, or with authentication.
+            stream.send(Encoded::new(&response(is_refusing)));
         }
     });
 }

@@ -23,6 +23,7 @@ use super::migration::renewal;
 use super::requests::decode;
 use super::waits::end_without_leader;
 use crate::api::node::{Leader, after};
+use crate::api::required_auth;
 use crate::rpc::call::Credentials;
 use crate::rpc::encoded::Encoded;
 use crate::rpc::method::Method;
@@ -125,6 +126,9 @@ impl<N: Leader> KeepAlives<N> {
     fn permit(&self, view: &View, id: LeaseId) -> Result<(), Status> {
         let auth = view.auth();
         if !auth.is_enabled() {
+            if self.node.state().limits.requires_auth {
+                return Err(required_auth::closed());
+            }
             return Ok(());
         }
         let (node, credentials) = (&*self.node, &self.credentials);

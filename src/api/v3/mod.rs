@@ -35,6 +35,7 @@ use self::requests::decode;
 use self::waits::await_feature;
 use super::node::{Node, Upkeep};
 use super::read::Read;
+use super::required_auth;
 use crate::rpc::call::Call;
 use crate::rpc::method::Method;
 use crate::rpc::reply::Reply;
@@ -55,6 +56,9 @@ pub fn dispatch<N: Node>(node: &Rc<N>, call: Call) {
     }
     if call.needs_leader && node.is_leaderless() {
         return call.reply.fail(Unavailable::NoLeader.into());
+    }
+    if required_auth::is_unmet(&**node) && !required_auth::is_exempt(call.method) {
+        return call.reply.fail(required_auth::closed());
     }
     if migration::is_closed(&**node) {
         return migration::admit(node, call, serve);

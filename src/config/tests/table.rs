@@ -60,7 +60,7 @@ const ETCD_IGNORED: &str = "
     max-retry-attempts peer-election-timeout peer-heartbeat-interval retry-interval snapshot
     test.coverprofile test.outputdir v vv";
 
-const OURS: &str = "audit-log enable-console io shards cpus v2-history client-cert-allowed-cn client-skip-client-san-verification migrate-from \
+const OURS: &str = "initial-root-password-file audit-log enable-console io shards cpus v2-history client-cert-allowed-cn client-skip-client-san-verification migrate-from \
      migrate-from-cacert migrate-from-cert migrate-from-key migrate-from-user migrate-from-password \
      migrate-from-password-file archive-dir archive-interval archive-retention auto-disarm compress-values \
      scrub-interval auto-rejoin leader-priority archive-url archive-recipient restore-from restore-identity";

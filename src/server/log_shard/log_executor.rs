@@ -48,7 +48,9 @@ use crate::server::start::early_probes::EarlyProbes;
 use crate::server::start::open_data::{Data, MemberDriver};
 use crate::server::start::supervisor::Report;
 use crate::server::start::{member_list, options};
-use crate::server::tasks::{auto_compaction, member_reports, migration, publish, sampling};
+use crate::server::tasks::{
+    auto_compaction, member_reports, migration, publish, root_password, sampling,
+};
 use crate::system::memory_pressure::Prefetcher;
 use crate::system::stop::Stop;
 
@@ -90,6 +92,7 @@ impl LogExecutor {
         let Data { mut driver, disk } = self.open_data(archive).await?;
         migration::begin(&local, &driver.publish(), &self.config.state_dir())?;
         let roster = self.open_roster(&driver)?;
+        root_password::begin(&local, driver.published(), &self.config)?;
         self.warn_of_flags(&driver);
         report(Report::Opened);
 

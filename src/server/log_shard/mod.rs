@@ -25,6 +25,7 @@ use self::end_recorder::EndRecorder;
 use self::inbox::Inbox;
 use self::world::ServerWorld;
 use super::tasks::publish::is_published;
+use super::tasks::root_password;
 use crate::system::stop::Stop;
 
 /// The earliest time at which the log shard's loop is scheduled to wake, if there is one.
@@ -171,8 +172,11 @@ pub async fn run(
     }
 }
 
-/// Whether clients can be served: there is a leader, and the cluster knows this member's name and URLs.
+/// Whether clients can be served: there is a leader, the cluster knows this member's name and URLs, and authentication is enabled
+/// if the member requires it.
 fn is_ready(member: &Member<ServerWorld>) -> bool {
     let shared = &member.world().shared;
-    member.can_serve() && is_published(&shared.published.load(), &shared.advertised)
+    member.can_serve()
+        && is_published(&shared.published.load(), &shared.advertised)
+        && !root_password::is_due(shared)
 }

@@ -65,6 +65,7 @@ pub fn shared(
             gateway: config.enable_grpc_gateway,
             v2: config.enable_v2,
             is_v2_open: config.is_v2_open,
+            requires_auth: config.auth.root_password_file.is_some(),
             v2_history: config.v2_history,
             serves_profiles: config.monitoring.serves_profiles,
             console: config.monitoring.console,

@@ -8,4 +8,5 @@ pub(super) mod migration;
 pub(super) mod observers;
 pub(super) mod publish;
 pub(super) mod response_log;
+pub(super) mod root_password;
 pub(super) mod sampling;

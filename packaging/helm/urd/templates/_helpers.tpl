@@ -7,7 +7,7 @@ app.kubernetes.io/name: urd
 app.kubernetes.io/instance: {{ include "urd.name" . | quote }}
 {{- end -}}
 
-{{/* Labels of the members' pods. The Job's pod has another component, so no Service selects it. */}}
+{{/* Labels of the members' pods. */}}
 {{- define "urd.selector" -}}
 {{ include "urd.labels" . }}
 app.kubernetes.io/component: member
@@ -57,7 +57,7 @@ labels:
 {{- .Values.auth.rootSecret | default (print (include "urd.name" .) "-root") -}}
 {{- end -}}
 
-{{/* The fields that the members' pods and the Job's pod have in common. */}}
+{{/* The security and the placement of a member's pod. */}}
 {{- define "urd.pod" -}}
 automountServiceAccountToken: false
 # A Service with the name etcd would set variables that look like flags.
@@ -76,7 +76,7 @@ imagePullSecrets:
 {{- end }}
 {{- end -}}
 
-{{/* The fields that the members' containers and the Job's container have in common. */}}
+{{/* The image and the security of a member's container. */}}
 {{- define "urd.container" -}}
 image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}

@@ -23,6 +23,12 @@
 {{- if and .Values.auth.rootSecret (not .Values.auth.enabled) }}
 {{- fail "auth.rootSecret needs auth.enabled=true" }}
 {{- end }}
+{{- /* These releases ignore the variable with root's password. They may only continue a cluster that has authentication. */}}
+{{- if and .Values.auth.enabled (regexMatch "^v?0\\.[12]\\.0$" .Values.image.tag) }}
+{{- if not (lookup "apps/v1" "StatefulSet" .Release.Namespace $name | toJson | contains "ETCDCTL_PASSWORD") }}
+{{- fail (printf "image.tag=%s cannot enable authentication by itself: use 0.3.0 or later, or the chart of that release" .Values.image.tag) }}
+{{- end }}
+{{- end }}
 
 {{- with lookup "v1" "ConfigMap" .Release.Namespace (print $name "-cluster") }}
 {{- $before := splitList "," .data.ETCD_INITIAL_CLUSTER }}

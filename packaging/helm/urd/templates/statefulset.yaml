@@ -64,6 +64,9 @@ spec:
             - configMapRef: { name: {{ include "urd.name" . }}-cluster }
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            {{- if .Values.auth.enabled }}
+            - { name: ETCD_INITIAL_ROOT_PASSWORD_FILE, value: /etc/urd/root/password }
+            {{- end }}
             {{- include "urd.clientEnv" . | trim | nindent 12 }}
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
@@ -97,11 +100,20 @@ spec:
             {{- if .Values.tls.clientSecret }}
             - { name: client, mountPath: /etc/urd/client, readOnly: true }
             {{- end }}
-      {{- if .Values.tls.enabled }}
+            {{- if .Values.auth.enabled }}
+            - { name: root, mountPath: /etc/urd/root, readOnly: true }
+            {{- end }}
+      {{- if or .Values.tls.enabled .Values.auth.enabled }}
       # 288 is the mode 0440.
       volumes:
+        {{- if .Values.auth.enabled }}
+        - name: root
+          secret: { secretName: {{ include "urd.rootSecret" . | quote }}, items: [{ key: password, path: password }], defaultMode: 288 }
+        {{- end }}
+        {{- if .Values.tls.enabled }}
         - { name: server, secret: { secretName: {{ include "urd.serverSecret" . | quote }}, defaultMode: 288 } }
         - { name: peer, secret: { secretName: {{ include "urd.peerSecret" . | quote }}, defaultMode: 288 } }
+        {{- end }}
         {{- with .Values.tls.clientSecret }}
         - { name: client, secret: { secretName: {{ quote . }}, defaultMode: 288 } }
         {{- end }}

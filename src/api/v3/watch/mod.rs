@@ -285,6 +285,9 @@ fn watcher<N: Tasks>(
 ) -> Result<Option<Owner>, Rejected> {
     let auth = view.auth();
     if !auth.is_enabled() {
+        if node.state().limits.requires_auth {
+            return Err(Rejected::PermissionDenied);
+        }
         // Record the client certificate's common name as the user, so that the watch can go on if auth is enabled later.
         let name = credentials.client.common_name.clone();
         return Ok(name.map(|user| Owner { user, password_hash: None }));

@@ -235,7 +235,7 @@ impl CommandPolicy {
                 (user.clone(), password.reveal().to_owned())
             }
         };
-        let asked = link.authenticate(pb::AuthenticateRequest { name, password });
+        let asked = log_in(link, &name, &password);
         let timeout = Some(self.command_timeout);
         match self.timeout(timeout).limit(asked).await {
             Some(token) => token.map_err(|status| Failure::connection(error_text(&status))),
@@ -314,6 +314,24 @@ impl Policy for CommandPolicy {
             return Ok(());
         }
         Err(Failure::error(format!("no endpoint responds: {}", self.endpoints.join(", "))))
+    }
+}
+
+/// Logs in. If a password with a line break at its end is refused, tries it without: a variable that Kubernetes takes from a Secret
+/// keeps the line break that `--initial-root-password-file` drops.
+async fn log_in(link: &Link, name: &str, password: &str) -> Result<Option<Bytes>, Status> {
+    let attempt = |password: &str| {
+        link.authenticate(pb::AuthenticateRequest {
+            name: name.to_owned(),
+            password: password.to_owned(),
+        })
+    };
+    let line = password.trim_end_matches(['\r', '\n']);
+    match attempt(password).await {
+        Err(status) if line != password && status.code() == Code::InvalidArgument => {
+            attempt(line).await
+        }
+        outcome => outcome,
     }
 }
 

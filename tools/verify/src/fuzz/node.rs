@@ -79,6 +79,7 @@ impl Member {
             v2: true,
             is_v2_open: false,
             gateway: true,
+            requires_auth: false,
             v2_history: 20,
             serves_profiles: false,
             console: false,

@@ -55,8 +55,6 @@ lose() {
 }
 probes_pass() { while read -r url; do curl -fsm 5 -o /dev/null "http://${address[$1]}:$url" || return; done < "$T/$1/urls"; }
 ready() { for pod; do patiently probes_pass "$pod" || wrong "$pod: $(tail -n 5 "$T/$pod.log")"; done; }
-# Runs the Job. Kubernetes would repeat it after a failure.
-job() { start urd-auth && wait $pid; }
 # Runs a command in a pod, as `kubectl exec` does.
 inside() { runc exec "$1-$$" "${@:2}" < /dev/null; }
 has_value() { [ "$(patiently inside "$1" etcdctl get --print-value-only key)" = value ] || wrong "$1 does not have the key"; }
@@ -65,6 +63,7 @@ helm lint --strict "$top/packaging/helm/urd" > "$T/helm.log" 2>&1 || wrong "$(ca
 refused '1, 3 or 5' members=2
 refused replicas replicas=3
 refused 'needs tls.serverSecret' tls.clientSecret=client
+refused 'cannot enable authentication' image.tag=0.2.0
 
 # The defaults: three members, TLS and authentication with Secrets that the chart makes.
 quick=(--set 'extraArgs={--bcrypt-cost=4,--shards=1},extraEnv[0].name=ETCDCTL_COMMAND_TIMEOUT,extraEnv[0].value=60s')
@@ -72,17 +71,8 @@ render "${quick[@]}" --set monitoring.podMonitor=true,monitoring.alerts=true,mon
 grep -q 'up{job="store/urd"}' "$T/manifests" && grep -q 'replacement: "store/urd"' "$T/manifests" || wrong 'the alerts have another job'
 for pod in urd-0 urd-1 urd-2; do start $pod; done
 ready urd-0 urd-1 urd-2
-# This user would lock everybody out.
-add_root() { inside urd-0 urdctl user add --no-password root 2>&1 | grep -E 'created|already exists' > /dev/null; }
-patiently add_root || wrong 'there are no users'
-patiently job || wrong "the Job fails: $(last_words "$T/urd-auth.log")"
-patiently job || wrong "the Job fails at an upgrade: $(last_words "$T/urd-auth.log")"
 patiently inside urd-0 urdctl put key value > /dev/null || wrong 'root cannot write'
 has_value urd-2
-runc exec --env ETCDCTL_PASSWORD=other "urd-0-$$" urdctl auth enable --create-root 2>&1 | grep -q 'authentication failed' ||
-    wrong '--create-root accepts a wrong password'
-runc exec --env ETCDCTL_USER=alice "urd-0-$$" urdctl auth enable --create-root 2>&1 | grep -q 'needs --user=root' ||
-    wrong '--create-root accepts another user'
 
 server=$T/urd-0/volumes/server
 curl -s --cacert "$server/ca.crt" --resolve "urd-client.store.svc:2379:${address[urd-0]}" -d '{"key": "a2V5"}' \
@@ -97,16 +87,16 @@ start urd-2
 ready urd-2
 has_value urd-2
 
-# One member with the user's Secrets, and certificates of clients.
+# One member with the user's Secrets, and certificates of clients. The password ends with a line feed.
 secret() { printf -- '---\n{kind: Secret, metadata: {name: %s}, data: {%s}}\n' "$1" "$2"; }
 files=$(for file in ca.crt tls.crt tls.key; do printf '%s: "%s", ' $file "$(base64 -w 0 "$server/$file")"; done)
-{ secret mine "$files" && secret password "password: $(printf 'a:b c' | base64)"; } > "$T/secrets"
+{ secret mine "$files" && secret password "password: $(echo 'a:b c' | base64)"; } > "$T/secrets"
 for pod in urd-0 urd-1 urd-2; do lose $pod; done
 render "${quick[@]}" --set members=1,tls.serverSecret=mine,tls.peerSecret=mine,tls.clientSecret=mine,auth.rootSecret=password
 start urd-0
-patiently job || wrong "the Job fails with a client's certificate: $(last_words "$T/urd-auth.log")"
 ready urd-0
 runc exec --env 'ETCDCTL_PASSWORD=a:b c' "urd-0-$$" urdctl user list > /dev/null || wrong 'root has another password'
+inside urd-0 urdctl user list > /dev/null || wrong "the pod's urdctl cannot log in"
 answers 2379 "$server" && ! answers 2379 || wrong 'a client needs no certificate'
 
 # Five members without TLS and authentication. Two of them have the profile that allows io_uring.

@@ -1,6 +1,6 @@
 """Does the kubelet's part for one pod of the chart: pod.py MANIFESTS POD DIRECTORY
 
-MANIFESTS is the output of `helm template`, with the Secrets that it names. POD is a pod of its StatefulSet, or its Job. DIRECTORY
+MANIFESTS is the output of `helm template`, with the Secrets that it names. POD is a pod of its StatefulSet. DIRECTORY
 has the image's files in `image`, and the cluster's host names in `hosts`. This script writes into DIRECTORY/POD:
 
   config.json  the container, for runc
@@ -29,7 +29,7 @@ def of_kind(kind):
     return {one["metadata"]["name"]: one for one in objects if one["kind"] == kind}
 
 
-owner = of_kind("Job").get(name) or of_kind("StatefulSet")[name.rpartition("-")[0]]
+owner = of_kind("StatefulSet")[name.rpartition("-")[0]]
 labels, pod = owner["spec"]["template"]["metadata"]["labels"], owner["spec"]["template"]["spec"]
 (container,) = pod["containers"]
 security = pod["securityContext"] | container["securityContext"]

@@ -1,0 +1,42 @@
+//! Keeps a member with `--initial-root-password-file` closed while authentication is disabled.
+//!
+//! Such a member enables authentication before it accepts clients, and refuses to disable it. It can still be disabled: by a member
+//! without the flag, or at the source of a migration, whose users this cluster copies.
+
+use crate::api::node::State;
+use crate::rpc::method::Method;
+use crate::rpc::status::{Code, Status};
+
+/// Why requests and probes fail.
+pub(super) const REASON: &str = "authentication is disabled, so a member with --initial-root-password-file serves no client. \
+     During a migration, enable it at the source, or remove the flag";
+
+/// Whether the member must refuse clients because authentication is disabled.
+#[inline]
+pub(super) fn is_unmet<N: State>(node: &N) -> bool {
+    node.state().limits.requires_auth && !node.is_auth_enabled()
+}
+
+/// Whether a closed member serves a method. These show no data, and let an operator see why a migration has not copied the users.
+pub(super) fn is_exempt(method: Method) -> bool {
+    matches!(
+        method,
+        Method::HealthCheck
+            | Method::HealthList
+            | Method::HealthWatch
+            | Method::Authenticate
+            | Method::MigrationStatus
+    )
+}
+
+/// The error of a call to a closed member.
+pub(super) fn closed() -> Status {
+    Status::new(Code::Unavailable, format!("urd: {REASON}"))
+}
+
+/// The error of `AuthDisable`.
+pub(super) fn stays_enabled() -> Status {
+    let text = "urd: this member has --initial-root-password-file, so authentication stays enabled: first restart all \
+         members without that flag";
+    Status::new(Code::FailedPrecondition, text)
+}

@@ -1,0 +1,101 @@
+//! `--initial-root-password-file`: creates the user `root` and enables authentication, whenever it is disabled.
+//!
+//! The member proposes etcd's usual requests in one batch, so members of earlier releases can apply them. They have no caller, and
+//! the store rejects such requests once authentication is enabled. So only the first of several members has an effect, and a member
+//! that lags cannot reset a password.
+//!
+//! An existing `root` is replaced: while authentication was disabled, any client could set its password.
+//!
+//! During a migration the source decides about users. The member proposes nothing, and `api::required_auth` keeps it closed.
+
+use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use urd_config::Config;
+use urd_proto::etcdserverpb as pb;
+use urd_runtime as runtime;
+use urd_store::View;
+use urd_store::auth::{AuthRequest, ROOT};
+use urd_store::command::Kind;
+
+use crate::api::node::{Log, State};
+use crate::api::v3::auth::{encode, hash};
+use crate::auth::{Secret, read_root_password};
+use crate::rpc::reply::{callback, response_to};
+use crate::rpc::status::Status;
+use crate::server::error::RunError;
+use crate::server::shard::{Shard, Shared};
+
+/// Interval at which a starting member checks whether it can enable authentication.
+const START_INTERVAL: Duration = Duration::from_millis(20);
+/// Interval of that check after the start, and the pause after a failure.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reads the password, and starts the task that enables authentication. `view` has the data that the start has found.
+///
+/// # Errors
+/// The file has no usable password. This is only a warning if `view` has authentication enabled.
+pub fn begin(shard: &Rc<Shard>, view: &View, config: &Config) -> Result<(), RunError> {
+    let Some(path) = &config.auth.root_password_file else { return Ok(()) };
+    match read_root_password(path) {
+        Ok(password) => runtime::spawn_local(run(Rc::clone(shard), password)).detach(),
+        Err(error) if view.auth().is_enabled() => {
+            tracing::warn!("{error}. This member needs it only if it loses its data");
+        }
+        Err(error) => return Err(error.into()),
+    }
+    Ok(())
+}
+
+/// Whether the member has to enable authentication. It accepts no clients before that.
+pub fn is_due(shared: &Shared) -> bool {
+    shared.limits.requires_auth
+        && !shared.is_auth_enabled.load(Relaxed)
+        && !shared.migration.is_on()
+}
+
+async fn run(shard: Rc<Shard>, password: Secret<String>) {
+    loop {
+        if is_due(shard.shared())
+            && !shard.is_leaderless()
+            && let Err(status) = enable(&shard, &password).await
+            && !shard.is_auth_enabled()
+        {
+            tracing::warn!("cannot enable authentication yet: {}", status.message);
+            runtime::sleep(INTERVAL).await;
+        }
+        runtime::sleep(if shard.is_starting() { START_INTERVAL } else { INTERVAL }).await;
+    }
+}
+
+async fn enable(shard: &Rc<Shard>, Secret(password): &Secret<String>) -> Result<(), Status> {
+    let hashed_password = hash(shard, password.clone()).await?;
+    let mut preparations = Vec::new();
+    for request in new_root(hashed_password) {
+        preparations.push(encode(shard, &request).await?);
+    }
+    let enable = encode(shard, &AuthRequest::Enable(pb::AuthEnableRequest {})).await?;
+    // Nothing is awaited between these proposals, so they are in one entry. Some fail harmlessly, as if the role exists already.
+    for message in &preparations {
+        shard.propose(Kind::Auth, message, callback(drop));
+    }
+    response_to(|reply| shard.propose(Kind::Auth, &enable, reply)).await?;
+    tracing::info!("enabled authentication: root has the password of --initial-root-password-file");
+    Ok(())
+}
+
+/// The requests that create or replace the user `root`, and give it the role `root`.
+fn new_root(hashed_password: String) -> [AuthRequest; 4] {
+    let root = || ROOT.to_owned();
+    [
+        AuthRequest::UserDelete(pb::AuthUserDeleteRequest { name: root() }),
+        AuthRequest::UserAdd(pb::AuthUserAddRequest {
+            name: root(),
+            hashed_password,
+            ..pb::AuthUserAddRequest::default()
+        }),
+        AuthRequest::RoleAdd(pb::AuthRoleAddRequest { name: root() }),
+        AuthRequest::UserGrantRole(pb::AuthUserGrantRoleRequest { user: root(), role: root() }),
+    ]
+}
