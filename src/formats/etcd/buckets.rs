@@ -12,6 +12,7 @@
 //! | `cluster` | `clusterVersion`; `downgrade` | `3.6.0`; JSON |
 //! | `meta` | see [`meta`] | |
 //! | `urd` | a key of Urd's tables for v2's keys | the record; only Urd writes and reads this bucket |
+//! | `urdHistory` | see [`history`](super::history) | only Urd writes and reads this bucket |
 //!
 //! Numbers are big-endian. The protobuf messages are those of the client API, except for leases.
 
@@ -38,6 +39,8 @@ pub const CLUSTER: &str = "cluster";
 pub const META: &str = "meta";
 /// The bucket with the keys of the v2 API, which only Urd writes and reads.
 pub const URD: &str = "urd";
+/// The bucket with the origin and the timeline of the data, which only Urd writes and reads.
+pub const URD_HISTORY: &str = "urdHistory";
 
 /// Keys in the bucket `auth`.
 pub mod auth {

@@ -5,7 +5,7 @@
 //!
 //! The file has everything that etcd's own snapshot has, except the cluster version: restored members agree on it again, and
 //! an etcd does not start with a version above its own. The bucket `urd` has the records of v2's keys, for which etcd's
-//! database has no place.
+//! database has no place. Another bucket has the [`history`] of the data.
 
 use std::borrow::Cow;
 
@@ -20,6 +20,7 @@ use urd_store::{Block, ChangePlace, Measure, Table, View};
 
 use super::bolt::write::{Bucket, ENTRIES_MAX, Layout, Leaf, LeafPage};
 use super::buckets::{self, ChangeKey};
+use super::history;
 
 /// The storage version of exported databases. etcd 3.7 has the same format, but etcd 3.6 refuses a database marked 3.7.
 pub const STORAGE_VERSION: &str = "3.6.0";
@@ -76,7 +77,7 @@ impl Plan {
             entries.sort();
             Source::Listed(entries)
         };
-        let buckets = vec![
+        let mut buckets = vec![
             bucket(buckets::ALARM, listed(alarms(&view))),
             bucket(buckets::AUTH, listed(auth(&view))),
             bucket(buckets::AUTH_ROLES, Source::Table(Table::Roles)),
@@ -89,14 +90,17 @@ impl Plan {
             bucket(buckets::META, listed(meta(&view))),
             bucket(buckets::URD, Source::Table(Table::V2)),
         ];
+        if let Some(entries) = history::entries(&view) {
+            buckets.push(bucket(buckets::URD_HISTORY, listed(entries)));
+        }
         let changes = Measure::new(view.clone(), LEAF_BYTES);
         Self { view, changes, buckets, next_bucket: 0, next_key: Vec::new() }
     }
 
-    /// Omits v2's keys from the exported database. For an etcd data directory, which has them in a `.snap` file: etcd updates
-    /// them only there, so a copy in the database would become stale.
-    pub fn without_v2(mut self) -> Self {
-        self.buckets.retain(|bucket| bucket.name != buckets::URD);
+    /// Omits Urd's own buckets, for an etcd data directory. That has v2's keys in a `.snap` file: etcd updates them only there,
+    /// so a copy in the database would become stale.
+    pub fn without_own_buckets(mut self) -> Self {
+        self.buckets.retain(|bucket| ![buckets::URD, buckets::URD_HISTORY].contains(&bucket.name));
         self
     }
 

@@ -3,6 +3,7 @@
 //! - [`bolt`]: the pages of a bbolt database. etcd 3 keeps its data in one (`member/snap/db`), and a snapshot is a copy of it.
 //! - [`buckets`]: the database's buckets, with the keys and values in them.
 //! - [`export`]: Urd's own data as a snapshot file.
+//! - [`history`]: the origin and the timeline in such a file.
 //! - [`import`]: a stopped member's data: its database, [log](wal), [`.snap`](snap) file and [v2 keys](v2).
 //! - [`new_member`]: writes a data directory for etcd.
 //! - [`snapshot`]: a snapshot file, which is a database with its SHA-256 at the end.
@@ -24,6 +25,7 @@ use urd_wal::disk::read_only::ReadOnlyDisk;
 pub mod bolt;
 pub mod buckets;
 pub mod export;
+pub mod history;
 pub mod import;
 pub mod new_member;
 pub mod restore;

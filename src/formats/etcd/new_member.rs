@@ -112,7 +112,7 @@ fn files(view: &View, raft: &RaftState, has_v2: bool, directory: &Path) -> io::R
 
 fn database(view: &View, path: &Path) -> io::Result<()> {
     let (mut file, mut bytes) = (create_private(path)?, 0);
-    for piece in Plan::new(view.clone()).without_v2().into_pieces() {
+    for piece in Plan::new(view.clone()).without_own_buckets().into_pieces() {
         file.write_all(&piece)?;
         bytes += piece.len() as u64;
     }

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use urd::server::start::new_member::{self, NewMember};
 use urd_formats::etcd::buckets::Member;
 use urd_formats::etcd::import::{Error, Report, Source};
-use urd_formats::etcd::restore;
+use urd_formats::etcd::{history, restore};
 
 use crate::failure::{Failure, complain};
 use crate::target::Target;
@@ -61,6 +61,8 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now = i64::try_from(now.as_nanos()).unwrap_or(i64::MAX);
     let report = source.complete(&mut store, now)?;
+    history::restore(&source.database, &mut store)
+        .map_err(|error| Error::database(&source.path, error))?;
     let member = NewMember::begin(target(args, source.log.owner.member, &report)?.resolve()?)?;
     let view = store.view();
     let (revision, keys, index) = (view.revision(), view.live_keys(), view.v2_index());

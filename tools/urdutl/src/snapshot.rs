@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::thread;
 
 use urd::server::start::new_member::{self, NewMember};
+use urd_formats::etcd::history::{self, Taken};
 use urd_formats::etcd::snapshot::{Status, has_hash, verify};
 use urd_formats::etcd::{self, restore};
 use urd_tools::size::show_size;
@@ -28,6 +29,9 @@ pub(crate) enum Command {
 pub(crate) struct StatusArgs {
     /// The backup
     file: PathBuf,
+    /// Also print the origin and the timeline of the data, and the raft index at which the backup was taken
+    #[arg(long)]
+    history: bool,
 }
 
 /// Create a member's data directory from a backup
@@ -64,7 +68,12 @@ pub(crate) fn run(command: &Command, format: Format, out: &mut impl Write) -> Re
 fn status(args: &StatusArgs, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     let failed = |error| failure(&args.file, error);
     let database = backup::open(&args.file, false)?;
-    row(&Status::of(&database).map_err(failed)?)?.print(format, out)?;
+    let status = Status::of(&database).map_err(failed)?;
+    let mut row = row(&status)?;
+    if args.history {
+        add_history(&mut row, Taken::read(&database).map_err(failed)?.as_ref());
+    }
+    row.print(format, out)?;
     if has_hash(&database) { verify(&database).map_err(failed) } else { Ok(()) }
 }
 
@@ -85,6 +94,23 @@ fn row(status: &Status) -> std::io::Result<Row> {
         ("Version", version.clone()),
     ];
     Ok(Row { columns, fields, json: serde_json::to_string(status)? })
+}
+
+/// Adds the origin, the timeline and the index. They are empty and 0 for a backup without a history.
+fn add_history(row: &mut Row, taken: Option<&Taken>) {
+    let origin = taken.map(|taken| taken.history.origin.to_string()).unwrap_or_default();
+    let timeline = taken.map(|taken| taken.history.timeline.to_string()).unwrap_or_default();
+    let index = taken.map_or(0, |taken| taken.index.0).to_string();
+    let object = row.json.trim_end_matches('}');
+    row.json = format!(r#"{object},"origin":"{origin}","timeline":"{timeline}","index":{index}}}"#);
+    for (column, field, value) in [
+        ("ORIGIN", "Origin", origin),
+        ("TIMELINE", "Timeline", timeline),
+        ("INDEX", "Index", index),
+    ] {
+        row.columns.push((column, value.clone()));
+        row.fields.push((field, value));
+    }
 }
 
 fn restore(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failure> {
@@ -113,7 +139,8 @@ fn restore(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failure> {
     });
     // Report a damaged backup first, since the damage explains any error in building the store.
     checked.map_err(failed)?;
-    let store = store?;
+    let mut store = store?;
+    history::restore(&database, &mut store).map_err(failed)?;
     let view = store.view();
     let (revision, keys) = (view.revision(), view.live_keys());
     drop(view);

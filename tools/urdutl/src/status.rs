@@ -4,6 +4,7 @@ use std::io::Write;
 
 use serde_json::{Value, json};
 use urd::server::data_dir::StoredIdentity;
+use urd_base::history::{History, Timeline};
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::version::Version;
 use urd_member::raft::entry::decode_hard_state;
@@ -32,6 +33,8 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
     let status = json!({
         "identity": identity,
         "cluster_version": cluster_version(&view, &log)?.0,
+        // As of the newest checkpoint.
+        "history": view.members().history().map(history),
         "checkpoint": (sizes.records > 0).then(|| checkpoint(&view, &sizes)),
         // Revisions and key count as of the newest checkpoint, without the later entries of the log.
         "store": {
@@ -65,6 +68,21 @@ fn identity(stored: &StoredIdentity) -> Value {
         "member_id": MemberId(stored.member_id).to_string(),
         // The members that the cluster began with. Empty if the member joined an existing cluster.
         "initial_members": initial.collect::<Vec<_>>(),
+    })
+}
+
+/// The origin, the timeline, and the place at which that has left its parent.
+fn history(history: &History) -> Value {
+    let is_pending = history.timeline == Timeline::PENDING;
+    json!({
+        "origin": history.origin.to_string(),
+        // Restored data get their timeline at the first start.
+        "timeline": if is_pending { "pending".to_owned() } else { history.timeline.to_string() },
+        "parent": history.parent().map(|branch| json!({
+            "timeline": branch.parent.to_string(),
+            "index": branch.index.0,
+            "revision": branch.revision.0,
+        })),
     })
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use urd_base::history::{History, Origin, Timeline};
 use urd_base::ids::{Index, Term};
 use urd_proto::authpb;
 use urd_proto::etcdserverpb::request_op::Request;
@@ -13,7 +14,7 @@ use urd_store::command::{Batch, BatchBuilder, Command};
 
 use super::*;
 use crate::etcd::bolt::read::Database;
-use crate::etcd::snapshot;
+use crate::etcd::{restore, snapshot};
 
 struct Feed {
     store: Store,
@@ -240,4 +241,28 @@ fn the_position_equals_that_of_the_view() {
     );
     let users = entries(&database, buckets::AUTH_USERS);
     assert!(users.iter().all(|(_, user)| authpb::User::decode(&user[..]).is_ok()));
+}
+
+/// Restores a snapshot of `store`, with `bump` added to the revision.
+fn restored(store: &mut Store, bump: u64) -> Store {
+    let database = Database::from_bytes(to_bytes(store.publish())).expect("a database");
+    let mut restored = restore::read(&database, bump).expect("a store");
+    history::restore(&database, &mut restored).expect("a history");
+    restored
+}
+
+#[test]
+fn a_restore_branches_where_the_snapshot_was_taken() {
+    let mut feed = Feed::new();
+    feed.put(b"a", b"1", 0);
+    assert_eq!(restored(&mut feed.store, 0).members().history(), None);
+
+    let first = History::new(Origin(7), Timeline(1)).branch(Timeline(2), Index(1), Revision(1));
+    feed.store.restore_history(&first);
+    feed.put(b"a", b"2", 0);
+    let mut store = restored(&mut feed.store, 1000);
+    store.begin_cluster(&[]);
+    let expected = first.branch(Timeline::PENDING, Index(2), Revision(3));
+    assert_eq!(store.members().history(), Some(&expected));
+    assert_eq!(restored(&mut store, 0).members().history(), Some(&expected), "it has never run");
 }

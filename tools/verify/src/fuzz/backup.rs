@@ -3,6 +3,7 @@
 //! Without edits, the restored store must be the original one. Otherwise the restore can fail, or return another store.
 
 use bytes::BytesMut;
+use urd_base::history::{History, Origin, Timeline};
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::export::Plan;
 use urd_formats::etcd::restore;
@@ -73,7 +74,8 @@ fn restored(bytes: Vec<u8>, outcome: &mut Outcome) -> Result<Store, urd_formats:
         Ok(status) => outcome.count("keys", status.total_key as usize),
         Err(error) => outcome.text(&error),
     }
-    let store = restore::read(&database, 0)?;
+    let mut store = restore::read(&database, 0)?;
+    urd_formats::etcd::history::restore(&database, &mut store)?;
     assert_eq!(store.engine().check(), Ok(()));
     Ok(store)
 }
@@ -81,6 +83,7 @@ fn restored(bytes: Vec<u8>, outcome: &mut Outcome) -> Result<Store, urd_formats:
 fn write(entries: usize) -> Set {
     let mut store = Store::new();
     samples::fill(&mut store, entries);
+    store.restore_history(&History::new(Origin(1), Timeline(2)));
     let view = store.publish();
     let hash = view.hash_kv(0).expect("the newest revision").hash;
     let mut plan = Plan::new(view);

@@ -1,0 +1,70 @@
+//! The [history](urd_base::history) of a snapshot's data, in the bucket `urdHistory`.
+//!
+//! | key | value |
+//! |---|---|
+//! | `history` | the encoded [`History`] |
+//! | `index` | the last raft entry in the snapshot, as a [`number`](buckets::number) |
+//! | `revision` | the revision after that entry, as a [`number`](buckets::number) |
+//!
+//! etcd keeps a bucket that it does not know. So the snapshots of an etcd that was restored from Urd's have it too, and it still
+//! names the place at which the data left the timeline. etcd's own index in the bucket `meta` does not.
+
+use urd_base::history::{History, Timeline};
+use urd_base::ids::{Index, Revision};
+use urd_base::limits::NUMBER_MAX;
+use urd_store::{Store, View};
+
+use super::Error;
+use super::bolt::read::Database;
+use super::buckets::{self, URD_HISTORY, refused};
+
+const HISTORY: &[u8] = b"history";
+const INDEX: &[u8] = b"index";
+const REVISION: &[u8] = b"revision";
+
+/// The place in a history at which a snapshot was taken.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Taken {
+    pub history: History,
+    pub index: Index,
+    pub revision: Revision,
+}
+
+impl Taken {
+    /// Reads the bucket. `None` for a snapshot of etcd, or of a cluster without a history.
+    pub fn read(database: &Database) -> Result<Option<Self>, Error> {
+        let Some(history) = database.get(URD_HISTORY, HISTORY)? else { return Ok(None) };
+        let history = History::decode(history);
+        let number = |key| {
+            let number = database.get(URD_HISTORY, key)?.and_then(buckets::number);
+            let number = number.filter(|number| *number <= NUMBER_MAX);
+            number.ok_or_else(|| refused(URD_HISTORY, key, "not a number in range"))
+        };
+        Ok(Some(Self {
+            history: history.ok_or_else(|| refused(URD_HISTORY, HISTORY, "not a history"))?,
+            index: Index(number(INDEX)?),
+            revision: Revision(number(REVISION)?.cast_signed()),
+        }))
+    }
+}
+
+/// Gives a store that was built from `database` a pending timeline, which branches where the snapshot was taken.
+pub fn restore(database: &Database, store: &mut Store) -> Result<(), Error> {
+    let Some(Taken { history, index, revision }) = Taken::read(database)? else { return Ok(()) };
+    if history.timeline == Timeline::PENDING {
+        // The data are those of a restore that has never started, so they have their branch already.
+        store.restore_history(&history);
+    } else {
+        store.restore_history(&history.branch(Timeline::PENDING, index, revision));
+    }
+    Ok(())
+}
+
+/// The keys and values of the bucket. `None` if the view has no history.
+pub(super) fn entries(view: &View) -> Option<Vec<(Vec<u8>, Vec<u8>)>> {
+    Some(vec![
+        (HISTORY.to_vec(), view.members().history()?.encode()),
+        (INDEX.to_vec(), view.applied().0.to_be_bytes().to_vec()),
+        (REVISION.to_vec(), view.revision().0.to_be_bytes().to_vec()),
+    ])
+}
