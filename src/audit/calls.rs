@@ -62,7 +62,7 @@ fn is_change(method: Method) -> bool {
         | Method::MemberList
         | Method::Status
         | Method::Hash
-        | Method::HashKv
+        | Method::HashKv | Method::RepairHashKv
         | Method::Snapshot
         | Method::AuthStatus
         | Method::Authenticate

@@ -100,6 +100,7 @@ methods! {
     MigrationAbort Unary "/urdpb.Migration/Abort"
     MigrationRelease Unary "/urdpb.Migration/Release"
     Scrub Unary "/urdpb.Repair/Scrub"
+    RepairHashKv Unary "/urdpb.Repair/HashKV"
     HealthCheck Unary "/grpc.health.v1.Health/Check"
     HealthList Unary "/grpc.health.v1.Health/List"
     HealthWatch Answers "/grpc.health.v1.Health/Watch"

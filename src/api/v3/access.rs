@@ -106,6 +106,7 @@ fn need(method: Method, message: &Bytes) -> Need {
         | Method::Scrub
         | Method::Hash
         | Method::HashKv
+        | Method::RepairHashKv
         | Method::Snapshot
         | Method::MoveLeader
         | Method::Downgrade

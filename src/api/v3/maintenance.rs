@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use urd_base::error::Unavailable;
+use urd_base::history::History;
 use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_base::version::ETCD_VERSION;
@@ -40,7 +41,7 @@ pub(super) fn call<N: Node>(node: &Rc<N>, method: Method, message: Bytes, reply:
         let response = match method {
             Method::Defragment => defragment(node, &message, client).await,
             Method::Hash => hash(node, &message, client).await,
-            Method::HashKv => hash_kv(node, &message, client).await,
+            Method::HashKv | Method::RepairHashKv => hash_kv(node, &message, client).await,
             Method::MoveLeader => move_leader(node, &message).await,
             _ => scrub(node, &message, client).await,
         };
@@ -85,6 +86,8 @@ pub fn status<N: State>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
             target_version: members.downgrade().unwrap_or_default().to_owned(),
         }),
         urd_cluster_version: members.version().0.into(),
+        urd_history: members.history().map(History::encode).unwrap_or_default().into(),
+        urd_is_standby: node.state().migration.is_on(),
     }))
 }
 
@@ -145,9 +148,15 @@ async fn scrub<N: Tasks>(node: &N, message: &Bytes, reply: &dyn Reply) -> Result
     while !reply.cancelled() {
         let ScrubState { ended, bytes, damage, .. } = node.state().scrubs.get();
         if ended >= number || damage.is_some() {
-            let (header, damage) =
-                (Some(node.header(&node.published())), damage.unwrap_or_default());
-            return Ok(Encoded::new(&ScrubResponse { header, bytes, damage }));
+            let published = node.published();
+            let history = published.view.members().history();
+            return Ok(Encoded::new(&ScrubResponse {
+                header: Some(node.header(&published)),
+                bytes,
+                damage: damage.unwrap_or_default(),
+                origin: history.map_or(0, |history| history.origin.0),
+                timeline: history.map_or(0, |history| history.timeline.0),
+            }));
         }
         if node.is_draining() {
             return Err(Unavailable::Stopped.into());

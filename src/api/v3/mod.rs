@@ -113,7 +113,12 @@ fn serve_here<N: Node>(node: &Rc<N>, call: Call) {
         Method::MemberList => cluster::member_list(node, &message, reply),
         Method::Alarm => maintenance::alarm(node, &message, reply),
         Method::Status => reply.respond(maintenance::status(&**node, &message)),
-        Method::Defragment | Method::Hash | Method::HashKv | Method::MoveLeader | Method::Scrub => {
+        Method::Defragment
+        | Method::Hash
+        | Method::HashKv
+        | Method::RepairHashKv
+        | Method::MoveLeader
+        | Method::Scrub => {
             maintenance::call(node, method, message, reply);
         }
         Method::Snapshot => snapshot::snapshot(node, &message, reply),
@@ -168,10 +173,10 @@ fn deep_txn<N: Node>(node: &Rc<N>, message: bytes::Bytes, reply: Box<dyn Reply>)
     });
 }
 
-/// Whether a learner serves a call: as in etcd, only its status, snapshots and serializable reads.
+/// Whether a learner serves a call: as in etcd, only its status, snapshots and serializable reads; and Urd's service `Repair`.
 fn is_allowed_on_learner(method: Method, message: &bytes::Bytes) -> bool {
     match method {
-        Method::Status | Method::Snapshot => true,
+        Method::Status | Method::Snapshot | Method::Scrub | Method::RepairHashKv => true,
         Method::Range => decode::<RangeRequest>(message).is_ok_and(|range| range.serializable),
         _ => false,
     }
@@ -213,6 +218,7 @@ mod tests {
         };
         assert!(is_allowed_on_learner(Method::Status, &Bytes::new()));
         assert!(is_allowed_on_learner(Method::Snapshot, &Bytes::new()));
+        assert!(is_allowed_on_learner(Method::Scrub, &Bytes::new()));
         assert!(is_allowed_on_learner(Method::Range, &range(true)));
         assert!(!is_allowed_on_learner(Method::Range, &range(false)));
         assert!(!is_allowed_on_learner(Method::Range, &Bytes::from_static(b"\x0a")));

@@ -78,9 +78,11 @@ fn write<M: Message + Default + Serialize + Any>(
     let mut message = M::decode(message).map_err(|error| {
         Status::new(Code::Internal, format!("grpc: error unmarshalling response: {error}"))
     })?;
-    // Leave out `urd_cluster_version`, which etcd lacks: gRPC clients ignore it, but JSON clients would see it.
+    // Leave out the fields that etcd lacks: gRPC clients ignore them, but JSON clients would see them.
     if let Some(status) = (&mut message as &mut dyn Any).downcast_mut::<StatusResponse>() {
         status.urd_cluster_version = 0;
+        status.urd_history.clear();
+        status.urd_is_standby = false;
     }
     serde_json::to_writer(json, &message)
         .map_err(|error| Status::new(Code::Internal, format!("cannot write the response: {error}")))

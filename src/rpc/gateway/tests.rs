@@ -179,7 +179,13 @@ fn responses_have_the_same_bytes_as_in_etcd() {
         r#"{"succeeded":true,"responses":[{"response_put":{"header":{"revision":"4"}}}]}"#;
     assert_eq!(read(response).1, expected);
 
-    let status = pb::StatusResponse { db_size: 1, urd_cluster_version: 5, ..Default::default() };
+    let status = pb::StatusResponse {
+        db_size: 1,
+        urd_cluster_version: 5,
+        urd_history: "a".into(),
+        urd_is_standby: true,
+        ..Default::default()
+    };
     let response =
         ask(request("/v3/maintenance/status", ""), |call| call.reply.unary(Encoded::new(&status)));
     assert_eq!(read(response).1, r#"{"dbSize":"1"}"#, "only etcd's fields");

@@ -20,8 +20,10 @@ const OPTION_PACKAGES: [&str; 4] =
     ["google.api", "google.protobuf", "grpc.gateway.protoc_gen_openapiv2.options", "versionpb"];
 
 /// The only fields that etcd does not have. Its clients ignore them.
-const OWN_FIELDS: [&str; 3] = [
+const OWN_FIELDS: [&str; 5] = [
     "StatusResponse.urdClusterVersion",
+    "StatusResponse.urdHistory",
+    "StatusResponse.urdIsStandby",
     "Member.urdAutoPromote",
     "MemberAddRequest.urdAutoPromote",
 ];

@@ -58,7 +58,8 @@ pub(super) fn lacks_data<N: State>(node: &N, method: Method) -> bool {
         | Method::Watch
         | Method::Snapshot
         | Method::Hash
-        | Method::HashKv => migration.is_incomplete(),
+        | Method::HashKv
+        | Method::RepairHashKv => migration.is_incomplete(),
         // Keep-alives fail until the first copy of etcd's data is complete: their permission check needs the lease's keys.
         Method::LeaseKeepAlive => !migration.has_copied(),
         _ => false,

@@ -111,6 +111,18 @@ impl Client {
         Ok(Client(Failover::new(CommandPolicy { endpoints, ..self.0.policy.clone() })))
     }
 
+    /// A client that connects only to the learner at `endpoint`. A learner serves no login, so it gets this client's token.
+    pub(crate) async fn only_learner(&self, endpoint: &str) -> Result<Client, Failure> {
+        target(endpoint)?;
+        let link = self.0.link_for_stream(self.0.policy.timeout(None)).await?;
+        let credentials = match &link.metadata.token {
+            Some(token) => Credentials::Token(String::from_utf8_lossy(token).into_owned().into()),
+            None => Credentials::None,
+        };
+        let endpoints = vec![endpoint.to_owned()];
+        Ok(Client(Failover::new(CommandPolicy { endpoints, credentials, ..self.0.policy.clone() })))
+    }
+
     pub(crate) fn credentials(&self) -> &Credentials {
         &self.0.policy.credentials
     }

@@ -31,7 +31,11 @@ enum EndpointCommand {
     /// Simple output has, separated by commas: endpoint, member id, version, storage version, size, size in use, share
     /// of unused space, quota, leader, learner, raft term, raft index, applied index, errors, version of a downgrade,
     /// and whether a downgrade is in progress.
-    Status,
+    Status {
+        /// Also print the origin and the timeline of the data
+        #[arg(long)]
+        history: bool,
+    },
     /// Print a hash of each endpoint's keys with their history
     Hashkv {
         /// Highest revision to include; 0 means the newest
@@ -46,7 +50,7 @@ pub(crate) async fn run(global: &Global, args: EndpointArgs) -> Result<(), Failu
     let endpoints = endpoints(&client, args.cluster).await?;
     match args.command {
         EndpointCommand::Health => health(global, client, endpoints).await,
-        EndpointCommand::Status => status(global, &client, endpoints).await,
+        EndpointCommand::Status { history } => status(global, &client, endpoints, history).await,
         EndpointCommand::Hashkv { rev } => hash(global, &client, endpoints, rev).await,
     }
 }
@@ -56,11 +60,15 @@ pub(crate) async fn endpoints(client: &Client, cluster: bool) -> Result<Vec<Stri
     if !cluster {
         return Ok(client.endpoints().to_vec());
     }
+    Ok(members(client).await?.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
+}
+
+/// The members of the cluster, by a linearizable read.
+pub(crate) async fn members(client: &Client) -> Result<pb::MemberListResponse, Failure> {
     let members = client.call(&MEMBER_LIST, &pb::MemberListRequest { linearizable: true }).await;
-    let members = members.map_err(|failure| {
+    members.map_err(|failure| {
         failure.context("failed to fetch endpoints from etcd cluster member list")
-    })?;
-    Ok(members.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
+    })
 }
 
 async fn health(global: &Global, client: Client, endpoints: Vec<String>) -> Result<(), Failure> {
@@ -111,11 +119,16 @@ async fn alarms(client: &Client) -> Option<String> {
     }
 }
 
-async fn status(global: &Global, client: &Client, endpoints: Vec<String>) -> Result<(), Failure> {
+async fn status(
+    global: &Global,
+    client: &Client,
+    endpoints: Vec<String>,
+    shows_history: bool,
+) -> Result<(), Failure> {
     let (mut statuses, mut has_failed) = (Vec::new(), false);
     for endpoint in endpoints {
         match client.only(&endpoint)?.call(&STATUS, &pb::StatusRequest {}).await {
-            Ok(status) => statuses.push(EndpointStatus { endpoint, status }),
+            Ok(status) => statuses.push(EndpointStatus::new(endpoint, status, shows_history)),
             Err(failure) => {
                 has_failed = true;
                 eprintln!("Failed to get the status of endpoint {endpoint} ({failure})");

@@ -34,6 +34,8 @@ pub(crate) const MIGRATION_RELEASE: Method<urdpb::ReleaseRequest, urdpb::Release
     of_urd("/urdpb.Migration/Release", Effect::Change);
 pub(crate) const SCRUB: Method<urdpb::ScrubRequest, urdpb::ScrubResponse> =
     of_urd("/urdpb.Repair/Scrub", Effect::Change);
+pub(crate) const REPAIR_HASH_KV: Method<pb::HashKvRequest, pb::HashKvResponse> =
+    of_urd("/urdpb.Repair/HashKV", Effect::Read);
 
 macro_rules! methods {
     ($($name:ident: $service:literal / $method:literal, $request:ident -> $response:ident, $effect:ident;)*) => {

@@ -1,5 +1,6 @@
 //! The rows that `endpoint health`, `status` and `hashkv` print.
 
+use urd_base::history::History;
 use urd_proto::etcdserverpb as pb;
 
 #[derive(Debug)]
@@ -14,6 +15,28 @@ pub(crate) struct Health {
 pub(crate) struct EndpointStatus {
     pub endpoint: String,
     pub status: pb::StatusResponse,
+    /// Names and values that are printed after etcdctl's.
+    pub extra: Vec<(&'static str, String)>,
+}
+
+impl EndpointStatus {
+    /// A row that has the origin and the timeline only if `shows_history`. They are empty for a cluster without a history.
+    pub(crate) fn new(
+        endpoint: String,
+        mut status: pb::StatusResponse,
+        shows_history: bool,
+    ) -> Self {
+        let history = History::decode(&std::mem::take(&mut status.urd_history));
+        status.urd_is_standby = false;
+        let mut extra = Vec::new();
+        if shows_history {
+            let origin = history.as_ref().map(|history| history.origin.to_string());
+            let timeline = history.as_ref().map(|history| history.timeline.to_string());
+            extra.push(("Origin", origin.unwrap_or_default()));
+            extra.push(("Timeline", timeline.unwrap_or_default()));
+        }
+        Self { endpoint, status, extra }
+    }
 }
 
 #[derive(Debug)]

@@ -135,7 +135,7 @@ pub(super) fn health(endpoints: &[Health]) -> String {
 }
 
 pub(super) fn statuses(printer: Printer, endpoints: &[EndpointStatus]) -> String {
-    let one = |EndpointStatus { endpoint, status }: &EndpointStatus| {
+    let one = |EndpointStatus { endpoint, status, extra }: &EndpointStatus| {
         let downgrade = status.downgrade_info.clone().unwrap_or_default();
         header(printer, &status.header)
             + &quoted("Version", status.version.as_bytes())
@@ -152,6 +152,7 @@ pub(super) fn statuses(printer: Printer, endpoints: &[EndpointStatus]) -> String
             + &quoted("Endpoint", endpoint.as_bytes())
             + &quoted("DowngradeTargetVersion", downgrade.target_version.as_bytes())
             + &line("DowngradeEnabled", downgrade.enabled)
+            + &extra.iter().map(|(name, value)| quoted(name, value.as_bytes())).collect::<String>()
             + "\n"
     };
     endpoints.iter().map(one).collect()

@@ -167,9 +167,11 @@ pub(super) fn health(endpoints: &[Health]) -> String {
 }
 
 pub(super) fn statuses(endpoints: &[EndpointStatus]) -> String {
-    let one = |EndpointStatus { endpoint, status }: &EndpointStatus| {
+    let one = |EndpointStatus { endpoint, status, extra }: &EndpointStatus| {
         let status = of_type("etcdserverpb.StatusResponse", status);
-        format!("{{\"Endpoint\":{},\"Status\":{status}}}", string(endpoint))
+        let extra = extra.iter().map(|(name, value)| format!(",\"{name}\":{}", string(value)));
+        let extra: String = extra.collect();
+        format!("{{\"Endpoint\":{},\"Status\":{status}{extra}}}", string(endpoint))
     };
     nothing_is_null(endpoints.iter().map(one))
 }

@@ -7,7 +7,7 @@ use crate::go;
 
 #[derive(Debug)]
 pub(crate) struct Table {
-    heads: &'static [&'static str],
+    heads: Vec<&'static str>,
     rows: Vec<Vec<String>>,
 }
 
@@ -63,7 +63,7 @@ pub(super) fn members(response: &pb::MemberListResponse) -> Table {
         ]
     };
     Table {
-        heads: &["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"],
+        heads: vec!["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"],
         rows: response.members.iter().map(row).collect(),
     }
 }
@@ -74,13 +74,13 @@ pub(super) fn health(endpoints: &[Health]) -> Table {
         vec![endpoint.clone(), is_healthy, took.clone(), error.clone().unwrap_or_default()]
     };
     Table {
-        heads: &["endpoint", "health", "took", "error"],
+        heads: vec!["endpoint", "health", "took", "error"],
         rows: endpoints.iter().map(row).collect(),
     }
 }
 
 pub(super) fn statuses(endpoints: &[EndpointStatus]) -> Table {
-    let row = |EndpointStatus { endpoint, status }: &EndpointStatus| {
+    let row = |EndpointStatus { endpoint, status, extra }: &EndpointStatus| {
         let member = status.header.unwrap_or_default().member_id;
         let size = |bytes: i64| go::show_size(u64::try_from(bytes).unwrap_or(0));
         let unused = match status.db_size {
@@ -88,7 +88,7 @@ pub(super) fn statuses(endpoints: &[EndpointStatus]) -> Table {
             all => 100 - status.db_size_in_use.saturating_mul(100) / all,
         };
         let downgrade = status.downgrade_info.clone().unwrap_or_default();
-        vec![
+        let mut cells = vec![
             endpoint.clone(),
             format!("{member:x}"),
             status.version.clone(),
@@ -105,29 +105,32 @@ pub(super) fn statuses(endpoints: &[EndpointStatus]) -> Table {
             status.errors.join(", "),
             downgrade.target_version,
             downgrade.enabled.to_string(),
-        ]
+        ];
+        cells.extend(extra.iter().map(|(_, value)| value.clone()));
+        cells
     };
-    Table {
-        heads: &[
-            "endpoint",
-            "ID",
-            "version",
-            "storage version",
-            "db size",
-            "in use",
-            "percentage not in use",
-            "quota",
-            "is leader",
-            "is learner",
-            "raft term",
-            "raft index",
-            "raft applied index",
-            "errors",
-            "downgrade target version",
-            "downgrade enabled",
-        ],
-        rows: endpoints.iter().map(row).collect(),
+    let mut heads = vec![
+        "endpoint",
+        "ID",
+        "version",
+        "storage version",
+        "db size",
+        "in use",
+        "percentage not in use",
+        "quota",
+        "is leader",
+        "is learner",
+        "raft term",
+        "raft index",
+        "raft applied index",
+        "errors",
+        "downgrade target version",
+        "downgrade enabled",
+    ];
+    if let Some(first) = endpoints.first() {
+        heads.extend(first.extra.iter().map(|(name, _)| *name));
     }
+    Table { heads, rows: endpoints.iter().map(row).collect() }
 }
 
 pub(super) fn hashes(endpoints: &[EndpointHash]) -> Table {
@@ -135,7 +138,7 @@ pub(super) fn hashes(endpoints: &[EndpointHash]) -> Table {
         vec![endpoint.clone(), hash.hash.to_string(), hash.hash_revision.to_string()]
     };
     Table {
-        heads: &["endpoint", "hash", "hash_revision"],
+        heads: vec!["endpoint", "hash", "hash_revision"],
         rows: endpoints.iter().map(row).collect(),
     }
 }

@@ -92,6 +92,7 @@ fn of(method: Method) -> Vec<Asked> {
         | Method::MigrationFinish
         | Method::MigrationAbort
         | Method::MigrationRelease
+        | Method::RepairHashKv
         | Method::Scrub => Vec::new(),
         // etcd has no reflection. The case `reflection` tests it.
         Method::Reflection | Method::ReflectionAlpha => Vec::new(),

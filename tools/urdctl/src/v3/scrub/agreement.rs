@@ -1,0 +1,196 @@
+//! Compares the members after their scrubs: their histories, and `HashKV` at a revision that all of them have.
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use urd_base::history::{History, Origin, Timeline};
+use urd_proto::etcdserverpb::{HashKvRequest, HashKvResponse, StatusRequest};
+use urd_proto::urdpb::ScrubResponse;
+
+use crate::failure::Failure;
+use crate::go;
+use crate::output::print;
+use crate::v3::client::Client;
+use crate::v3::methods::{HASH_KV, REPAIR_HASH_KV, STATUS};
+
+/// Attempts to get hashes of the same revisions. A compaction between two members' hashes spoils one.
+const ATTEMPTS: usize = 8;
+/// Pause before another attempt, and between two status requests to a lagging member.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// A member whose scrub has found no damage.
+pub(super) struct Scrubbed {
+    pub(super) endpoint: String,
+    pub(super) is_learner: bool,
+    pub(super) response: ScrubResponse,
+}
+
+impl Scrubbed {
+    /// The member's origin and timeline. `None` if its release or its cluster has no history.
+    fn history(&self) -> Option<History> {
+        let origin = Origin::unless_zero(self.response.origin)?;
+        Some(History::new(origin, Timeline(self.response.timeline)))
+    }
+}
+
+/// A client of one member of `cluster`.
+pub(super) async fn client_of(
+    cluster: &Client,
+    endpoint: &str,
+    is_learner: bool,
+) -> Result<Client, Failure> {
+    if is_learner { cluster.only_learner(endpoint).await } else { cluster.only(endpoint) }
+}
+
+/// Prints and returns whether the members agree. A lagging member has `patience` to catch up.
+pub(super) async fn check(
+    cluster: &Client,
+    members: &[Scrubbed],
+    patience: Duration,
+) -> Result<bool, Failure> {
+    if members.len() < 2 {
+        return Ok(true);
+    }
+    if let Some(difference) = different_histories(members) {
+        print(difference)?;
+        return Ok(false);
+    }
+    let hashes = match comparable_hashes(cluster, members, patience).await {
+        Ok(hashes) => hashes,
+        Err(failure) => {
+            eprintln!("cannot compare the members: {failure}");
+            return Ok(false);
+        }
+    };
+    let Some(HashKvResponse { hash, hash_revision, .. }) = hashes.first() else { return Ok(true) };
+    if hashes.iter().all(|other| other.hash == *hash) {
+        let count = members.len();
+        print(format!("{count} members agree: HashKV is {hash} at revision {hash_revision}\n"))?;
+        return Ok(true);
+    }
+    print(format!("the members' keys differ at revision {hash_revision}:\n"))?;
+    for (member, found) in members.iter().zip(&hashes) {
+        print(format!("  {} has HashKV {}\n", member.endpoint, found.hash))?;
+    }
+    Ok(false)
+}
+
+/// Lists the members' histories, unless all that are known are equal.
+fn different_histories(members: &[Scrubbed]) -> Option<String> {
+    let mut histories = members.iter().filter_map(Scrubbed::history);
+    let first = histories.next()?;
+    if histories.all(|history| history == first) {
+        return None;
+    }
+    let mut text = "the members belong to different histories:\n".to_owned();
+    for member in members {
+        if let Some(history) = member.history() {
+            text += &format!("  {} has {history}\n", member.endpoint);
+        }
+    }
+    Some(text)
+}
+
+/// Each member's hash, all of the same revisions.
+async fn comparable_hashes(
+    cluster: &Client,
+    members: &[Scrubbed],
+    patience: Duration,
+) -> Result<Vec<HashKvResponse>, Failure> {
+    let mut clients = Vec::new();
+    for member in members {
+        clients.push(Rc::new(client_of(cluster, &member.endpoint, member.is_learner).await?));
+    }
+    for attempt in 0..ATTEMPTS {
+        let reached = common_revision(&clients, patience).await?;
+        // For a revision that was compacted last, a member returns the hash that it saved then, unless it has restarted since.
+        // These two are not comparable. Revision 0 means the newest one, and is always hashed anew.
+        let revision = if attempt.is_multiple_of(2) { reached } else { 0 };
+        if let Some(hashes) = hash_all(members, &clients, revision).await?
+            && hashes.is_sorted_by(cover_the_same)
+        {
+            return Ok(hashes);
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    Err(Failure::error(format!(
+        "their compacted revisions differed in {ATTEMPTS} attempts; `urdctl endpoint hashkv --cluster -w json` shows them"
+    )))
+}
+
+fn cover_the_same(one: &HashKvResponse, other: &HashKvResponse) -> bool {
+    one.hash_revision == other.hash_revision && one.compact_revision == other.compact_revision
+}
+
+/// Finds the highest revision of any member, and waits until all have it.
+async fn common_revision(clients: &[Rc<Client>], patience: Duration) -> Result<i64, Failure> {
+    let mut highest = 0;
+    for client in clients {
+        highest = highest.max(revision_of(client).await?);
+    }
+    for client in clients {
+        let begin = Instant::now();
+        while revision_of(client).await? < highest {
+            if begin.elapsed() > patience {
+                return Err(Failure::error(format!(
+                    "{} has not reached revision {highest} within --command-timeout={}",
+                    client.endpoint(),
+                    go::GoDuration(patience)
+                )));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+    Ok(highest)
+}
+
+async fn revision_of(client: &Client) -> Result<i64, Failure> {
+    let status = client.call(&STATUS, &StatusRequest {}).await;
+    let status = status.map_err(|failure| failure.context(&client.endpoint()))?;
+    Ok(status.header.unwrap_or_default().revision)
+}
+
+/// Has all members hash `revision` at the same time. `None` if one of them has compacted it.
+async fn hash_all(
+    members: &[Scrubbed],
+    clients: &[Rc<Client>],
+    revision: i64,
+) -> Result<Option<Vec<HashKvResponse>>, Failure> {
+    let mut tasks = Vec::new();
+    for (member, client) in members.iter().zip(clients) {
+        let client = Rc::clone(client);
+        // Voters get etcd's method, which earlier releases have too.
+        let method = if member.is_learner { REPAIR_HASH_KV } else { HASH_KV };
+        tasks.push(tokio::task::spawn_local(async move {
+            client.call_within(None, &method, &HashKvRequest { revision }).await
+        }));
+    }
+    let mut hashes = Vec::new();
+    for (member, task) in members.iter().zip(tasks) {
+        match task.await.map_err(Failure::error)? {
+            Ok(hash) => hashes.push(hash),
+            Err(failure) if failure.to_string().contains("has been compacted") => {}
+            Err(failure) => return Err(failure.context(&member.endpoint)),
+        }
+    }
+    Ok((hashes.len() == members.len()).then_some(hashes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(origin: u64, timeline: u64) -> Scrubbed {
+        let response = ScrubResponse { origin, timeline, ..ScrubResponse::default() };
+        Scrubbed { endpoint: format!("m{origin}{timeline}"), is_learner: false, response }
+    }
+
+    #[test]
+    fn another_origin_or_timeline_is_a_difference() {
+        assert_eq!(different_histories(&[member(1, 2), member(1, 2)]), None);
+        assert_eq!(different_histories(&[member(0, 0), member(1, 2)]), None, "an earlier release");
+        assert!(different_histories(&[member(1, 2), member(3, 2)]).is_some());
+        let text = different_histories(&[member(0, 0), member(1, 2), member(1, 3)]).unwrap();
+        assert!(text.contains("m13 has origin 0000000000000001, timeline 0000000000000003"));
+    }
+}
