@@ -17,6 +17,7 @@
 //! | `mirror` | `0B` | progress of a migration ([`super::mirror`]) |
 //! | `mirror` | `0B`, part (4) | changes of a revision that is not complete yet |
 //! | `mirror` | `0B 00` | the hold on the leases of a finished migration |
+//! | `mirror` | `0B 01` | the history of a migration's source |
 //! | `downgrade` | `0C` | the target of an enabled downgrade, such as `3.6.0` |
 //! | `compressed` | `0D` | nothing; it exists if there may be [compressed values](super::compressed) |
 //! | `history` | `0E` | the [history](urd_base::history) of the data |
@@ -71,6 +72,7 @@ pub(super) const AUTH_KEY: &[u8] = &[AUTH];
 pub(super) const USERS_BEGIN: &[u8] = &[USER];
 pub(super) const MIRROR_KEY: &[u8] = &[MIRROR];
 pub(super) const HOLD_KEY: &[u8] = &[MIRROR, 0];
+pub(super) const SOURCE_KEY: &[u8] = &[MIRROR, 1];
 pub(super) const DOWNGRADE_KEY: &[u8] = &[DOWNGRADE];
 pub(super) const COMPRESSED_KEY: &[u8] = &[COMPRESSED];
 pub(super) const HISTORY_KEY: &[u8] = &[HISTORY];
@@ -180,7 +182,7 @@ pub(super) fn is_sound(key: &[u8], value: &[u8]) -> bool {
         Some(&ATTACHED) => key.len() >= LEASE_KEY_BYTES,
         Some(&META) => key == META_KEY,
         Some(&VERSION) => key == VERSION_KEY && value.len() == 1,
-        Some(&MIRROR) => matches!(key.len(), 1 | 5) || key == HOLD_KEY,
+        Some(&MIRROR) => matches!(key.len(), 1 | 5) || key == HOLD_KEY || key == SOURCE_KEY,
         Some(&DOWNGRADE) => key == DOWNGRADE_KEY,
         Some(&COMPRESSED) => key == COMPRESSED_KEY,
         Some(&HISTORY) => key == HISTORY_KEY || key == LOG_ID_KEY || mark_key(key).is_some(),

@@ -67,6 +67,8 @@ impl<M: Member> Follower<M> {
             }
         }
         drop(file);
+        // The source may have been replaced since the last check.
+        self.update_history().await?;
         // Verify the snapshot on another thread: hashing gigabytes must not delay the copying of new changes.
         let checked = tokio::task::spawn_blocking(move || {
             let database = Database::open(&path)?;

@@ -13,10 +13,13 @@
 //! The copy starts again only if etcd has compacted revisions that are not copied yet. The store applies all changes of a
 //! revision together: they are in one entry, or in several that the store keeps until the last one arrives.
 //!
+//! If the source is Urd, `history` records its history, and stops the copying if the source has other data than were copied.
+//!
 //! After the switch, `hold` releases the leases that have expired at etcd.
 
 mod copy;
 mod entries;
+mod history;
 mod hold;
 mod rest;
 mod watch;
@@ -28,6 +31,8 @@ use std::time::{Duration, SystemTime};
 
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
+use urd_base::history::{History, Timeline};
+use urd_base::ids::Index;
 use urd_base::version::Feature;
 use urd_client::Client;
 use urd_formats::etcd;
@@ -90,6 +95,12 @@ enum Interruption {
     Closed,
     #[error("etcd is at revision {found}, but {copied} was copied already: it has lost data")]
     Lost { found: i64, copied: i64 },
+    #[error(
+        "the source has {found}, which does not continue revision {copied} of {recorded}: it was restored or replaced. This \
+         cluster keeps its copy. Stop the source and run `urdctl migrate finish --source-lost`, or start a new standby with \
+         empty data directories"
+    )]
+    OtherHistory { found: Box<History>, recorded: Box<History>, copied: i64 },
     #[error("etcd has newer revisions, but its watch does not report them")]
     Silent,
     #[error(
@@ -115,6 +126,7 @@ pub async fn run(member: impl Member, client: Client, directory: PathBuf) {
         waits: Cell::new(0),
         fragments: Cell::new(false),
         checked_lease: Cell::new(i64::MIN),
+        uncopied: Cell::new(None),
     };
     follower.remove_leftover();
     let (mut pause, mut failures) = (PAUSES.0, 0_u32);
@@ -165,6 +177,16 @@ struct Follower<M> {
     fragments: Cell<bool>,
     /// The lease id after which the next comparison of TTLs with etcd's continues.
     checked_lease: Cell<i64>,
+    /// A position that the source has reported, and that the copy had not reached then.
+    uncopied: Cell<Option<Position>>,
+}
+
+/// An entry in the log of a source that is Urd, with the revision after it.
+#[derive(Clone, Copy)]
+struct Position {
+    timeline: Timeline,
+    index: Index,
+    revision: i64,
 }
 
 /// Return type of the migration's loops, which never succeed: they run until an `Interruption`.

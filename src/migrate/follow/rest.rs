@@ -61,6 +61,7 @@ impl<M: Member> Follower<M> {
             // Begin with a linearizable read, so that the responding member of etcd has all leases that were granted before.
             let newest = self.range(0).await?.header.map_or(0, |header| header.revision);
             let (_, copied) = self.phase()?;
+            self.update_history().await?;
             self.copy_compactions(copied).await?;
             let has_all_leases = self.update_leases(is_last).await?;
             self.update_users(is_last).await?;

@@ -32,6 +32,7 @@ impl<M: Member> Follower<M> {
 
     async fn copy_changes(&self) -> Endless {
         let last = self.phase()?.1;
+        self.update_history().await?;
         // Check that etcd still has the last copied revision: it may have been restored from an old backup.
         self.check_readable(last).await?;
         let create = WatchCreateRequest {

@@ -9,16 +9,19 @@ use std::task::{Poll, ready};
 use bytes::Bytes;
 use prost::Message;
 use urd_base::error::Rejected;
+use urd_base::history::{History, Timeline};
 use urd_base::ids::{Index, LeaseId, Revision};
 use urd_base::limits::{LEASE_TTL_MAX, NUMBER_MAX};
 use urd_proto::etcdserverpb::CompactionRequest;
 
 use super::{
-    Begin, Change, Changes, Clear, Compaction, Failover, Finish, Hold, Leases, Mirror,
-    MirrorRequest, Phase, Release, SetPhase, Snapshot, Step, Unwritten, revision,
+    Begin, Change, Changes, Clear, Compaction, End, Failover, Finish, Hold, Leases, Mirror,
+    MirrorRequest, Phase, Release, SetPhase, Snapshot, Source, Step, TakeOver, Unwritten, revision,
 };
 use crate::change_id::ChangeId;
-use crate::keys::{self, HOLD_KEY, MIRROR_KEY};
+use crate::command::Command;
+use crate::history::Identify;
+use crate::keys::{self, HOLD_KEY, MIRROR_KEY, SOURCE_KEY};
 use crate::lease::{self, Lease, LeaseChange};
 use crate::meta::Meta;
 use crate::mvcc::Writer;
@@ -116,21 +119,69 @@ impl Store {
             Step::SetPhase(request) => set_phase(&mut mirror, *request)?,
             Step::Settled(_) if mirror.phase() == Phase::Switching => mirror.is_settled = true,
             Step::Settled(_) => return Err(Rejected::MirrorMismatch),
-            Step::Finish(request) => {
-                check_finish(&mirror, *request)?;
-                if request.holds_leases {
-                    self.begin_hold(index, mirror.cluster_id);
-                }
-                self.remove_mirror();
-                return Ok(());
-            }
+            Step::Source(request) => self.record_source(request)?,
+            Step::TakeOver(request) => return self.take_over(index, &mut mirror, *request),
+            Step::Finish(request) => return self.finish_migration(index, &mirror, *request),
             Step::Failover(request) => return self.fail_over(&mut mirror, *request),
         }
         self.write_mirror(mirror);
         Ok(())
     }
 
+    fn record_source(&mut self, request: &Source) -> Result<(), Rejected> {
+        let history = request.history().ok_or(Rejected::MirrorMismatch)?;
+        if history.timeline == Timeline::PENDING || request.index().0 > NUMBER_MAX {
+            return Err(Rejected::MirrorMismatch);
+        }
+        self.engine.insert(SOURCE_KEY, &request.encode_to_vec());
+        Ok(())
+    }
+
+    fn take_over(
+        &mut self,
+        index: Index,
+        mirror: &mut Mirror,
+        request: TakeOver,
+    ) -> Result<(), Rejected> {
+        let timeline = Timeline::unless_zero(request.timeline).ok_or(Rejected::MirrorMismatch)?;
+        let next = self.history_after(timeline, Revision(mirror.revision));
+        match request.end.ok_or(Rejected::MirrorMismatch)? {
+            End::Finish(request) => self.finish_migration(index, mirror, request)?,
+            End::Failover(request) => self.fail_over(mirror, request)?,
+        }
+        if let Some(next) = next {
+            let request = Identify::history(self.members().history(), &next);
+            self.change_members(&Command::Identify(request))?;
+        }
+        Ok(())
+    }
+
+    /// The history of `timeline`, which begins after the `copied` revision. `None` if neither cluster has a history yet.
+    fn history_after(&self, timeline: Timeline, copied: Revision) -> Option<History> {
+        match Source::read(&self.engine) {
+            Some(source) => Some(source.history()?.branch(timeline, source.index(), copied)),
+            None => Some(self.members().history()?.branch(timeline, self.applied(), copied)),
+        }
+    }
+
+    fn finish_migration(
+        &mut self,
+        index: Index,
+        mirror: &Mirror,
+        request: Finish,
+    ) -> Result<(), Rejected> {
+        check_finish(mirror, request)?;
+        if request.holds_leases {
+            self.begin_hold(index, mirror.cluster_id);
+        }
+        self.remove_mirror();
+        Ok(())
+    }
+
     fn remove_mirror(&mut self) {
+        if self.engine.get(SOURCE_KEY).is_some() {
+            self.engine.remove(SOURCE_KEY);
+        }
         self.engine.remove(MIRROR_KEY);
         self.state.mirror = None;
         self.lease_changes.push(LeaseChange::Replaced);

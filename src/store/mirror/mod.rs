@@ -11,6 +11,8 @@
 //! Finish   -> the record is removed, and the cluster takes writes. etcd's leases are held (`hold`).
 //! Release: held leases may expire.
 //! Failover -> instead of Finish, if the source is lost: the revision is raised, and no lease is held.
+//! Source: the history of a source that is Urd (`source`).
+//! TakeOver -> Finish or Failover, and a new timeline begins.
 //! ```
 //!
 //! **Progress** is a record in the tables ([`Mirror`]), so it always matches the data. [`Changes`] name the revision that they
@@ -21,12 +23,14 @@
 
 mod apply;
 mod hold;
+mod source;
 
 use prost::Message;
 use urd_engine::Reader;
 use urd_proto::authpb;
 
 pub use self::hold::{Hold, Release};
+pub use self::source::Source;
 use urd_base::ids::Revision;
 
 use super::compressed::for_record;
@@ -84,7 +88,7 @@ pub enum Phase {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MirrorRequest {
     /// The migration step to apply. `None` if this release does not know it.
-    #[prost(oneof = "Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(oneof = "Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
     pub step: Option<Step>,
 }
 
@@ -126,6 +130,12 @@ pub enum Step {
     /// Ends the migration without contacting the source cluster. Needs `Feature::Failover`.
     #[prost(message, tag = "13")]
     Failover(Failover),
+    /// Records the history of the source cluster. Needs `Feature::Histories`.
+    #[prost(message, tag = "14")]
+    Source(Source),
+    /// Ends the migration, and begins a new timeline. Needs `Feature::Histories`.
+    #[prost(message, tag = "15")]
+    TakeOver(TakeOver),
 }
 
 impl MirrorRequest {
@@ -351,6 +361,35 @@ pub struct Failover {
     /// The revision to which a failover raises the store. All revisions before it are compacted.
     #[prost(int64, tag = "2")]
     pub raised: i64,
+}
+
+/// The end of a migration together with a new timeline: both happen, or neither. The timeline's origin and parent are the
+/// [`Source`]'s if that is recorded, and otherwise this cluster's.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct TakeOver {
+    /// The new timeline, which the proposer has drawn at random.
+    #[prost(fixed64, tag = "1")]
+    pub timeline: u64,
+    #[prost(oneof = "End", tags = "2, 3")]
+    pub end: Option<End>,
+}
+
+/// The ways in which a cluster stops following, and takes writes.
+#[derive(Clone, Copy, PartialEq, prost::Oneof)]
+pub enum End {
+    #[prost(message, tag = "2")]
+    Finish(Finish),
+    #[prost(message, tag = "3")]
+    Failover(Failover),
+}
+
+impl From<End> for Step {
+    fn from(end: End) -> Self {
+        match end {
+            End::Finish(request) => Self::Finish(request),
+            End::Failover(request) => Self::Failover(request),
+        }
+    }
 }
 
 /// Reads the migration's record, if there is one. Fails if it is damaged.

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use urd_base::error::Rejected;
-use urd_base::ids::{LeaseId, Revision};
+use urd_base::history::{History, Origin, Timeline};
+use urd_base::ids::{Index, LeaseId, Revision};
 use urd_proto::authpb::{self, Permission, UserAddOptions};
 use urd_proto::etcdserverpb::request_op::Request as Op;
 use urd_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, MemberUpdateRequest};
@@ -11,9 +12,10 @@ use urd_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, MemberUpdat
 use super::generator::{Generator, text};
 use super::{Feed, assert_sound, bytes, compact, delete, ok, put, range, txn_of};
 use crate::command::{Batch, BatchBuilder, Command, DecodeError};
+use crate::history::Identify;
 use crate::mirror::{
-    Begin, Change, Changes, Clear, Compaction, Copied, Finish, Lease, Leases, MirrorRequest, Phase,
-    SetPhase, Settled, Snapshot, Step, Users,
+    Begin, Change, Changes, Clear, Compaction, Copied, End, Failover, Finish, Lease, Leases,
+    MirrorRequest, Phase, SetPhase, Settled, Snapshot, Source, Step, TakeOver, Users,
 };
 use crate::record::Live;
 use crate::tree::Format;
@@ -373,6 +375,52 @@ fn clients_write_only_before_and_after_a_migration() {
     ok(copy.apply(&writes[0]));
     assert_eq!(copy.view().revision(), Revision(3));
     assert_eq!(copy.apply(&begin()), Err(Rejected::NotEmpty));
+    copy.finish();
+}
+
+/// A copy at revision 2 that has the history `own`.
+fn standby(own: &History) -> Feed {
+    let mut copy = follower();
+    ok(copy.apply(&Command::Identify(Identify::history(None, own))));
+    ok(copy.apply(&step(Step::Changes(changes(1, vec![version(2, 0, "a")])))));
+    copy
+}
+
+fn take_over(end: End) -> Command {
+    step(Step::TakeOver(TakeOver { timeline: 9, end: Some(end) }))
+}
+
+#[test]
+fn a_take_over_branches_from_the_source_or_changes_nothing() {
+    let own = History::new(Origin(1), Timeline(2));
+    let source = History::new(Origin(3), Timeline(4));
+    let mut copy = standby(&own);
+    let log = copy.view().members().log();
+    assert_eq!(copy.apply(&step(Step::Source(Source::default()))), Err(Rejected::MirrorMismatch));
+    ok(copy.apply(&step(Step::Source(Source::new(&source, Index(50))))));
+    assert_sound(&copy.view());
+    let lost = |revision| take_over(End::Failover(Failover { revision, raised: 100 }));
+    assert_eq!(copy.apply(&lost(1)), Err(Rejected::MirrorMismatch));
+    assert_eq!(copy.view().members().history(), Some(&own));
+
+    ok(copy.apply(&lost(2)));
+    assert_eq!(copy.apply(&lost(2)), Err(Rejected::NotMigrating));
+    let view = copy.view();
+    assert_eq!(view.members().history(), Some(&source.branch(Timeline(9), Index(50), Revision(2))));
+    assert_eq!(view.members().log(), log, "the raft log goes on");
+    assert_eq!(Source::read(view.snapshot()), None);
+    copy.finish();
+}
+
+#[test]
+fn a_take_over_from_etcd_branches_from_the_own_timeline() {
+    let own = History::new(Origin(1), Timeline(2));
+    let mut copy = standby(&own);
+    ok(copy.apply(&set_phase(Phase::Switching)));
+    ok(copy.apply(&step(Step::Settled(Settled {}))));
+    let expected = own.branch(Timeline(9), copy.store.applied(), Revision(2));
+    ok(copy.apply(&take_over(End::Finish(Finish { revision: 2, holds_leases: false }))));
+    assert_eq!(copy.view().members().history(), Some(&expected));
     copy.finish();
 }
 

@@ -108,6 +108,14 @@ fn mirror(request: &mirror::MirrorRequest) -> String {
         Step::Failover(request) => {
             format!("copy failover revision={} raised={}", request.revision, request.raised)
         }
+        Step::Source(request) => {
+            let history = request.history().map(|history| history.to_string()).unwrap_or_default();
+            format!("copy source {history} index={}", request.index())
+        }
+        Step::TakeOver(request) => {
+            let end = mirror(&mirror::MirrorRequest { step: request.end.map(Step::from) });
+            format!("{end} timeline={:016x}", request.timeline)
+        }
         Step::Release(request) => {
             format!("copy release leases={} ends_hold={}", request.leases.len(), request.ends_hold)
         }

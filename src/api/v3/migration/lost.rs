@@ -9,10 +9,10 @@ use urd_base::ids::LeaseId;
 use urd_base::limits::{LEASE_TTL_MAX, NUMBER_MAX};
 use urd_base::version::Feature;
 use urd_proto::urdpb::{Check, FinishRequest, FinishResponse};
-use urd_store::mirror::{Failover, Step};
+use urd_store::mirror::{End, Failover};
 
 use super::common::{ASK_TIMEOUT, NO_CLIENT, why_incomplete, within};
-use super::switch::{newest, propose, refused};
+use super::switch::{newest, refused, take_over};
 use crate::api::node::{Log, linearizable};
 use crate::rpc::status::{Code, Status};
 
@@ -31,7 +31,7 @@ pub(super) async fn finish<N: Log>(
         revision.checked_add(bump).filter(|raised| raised.cast_unsigned() <= NUMBER_MAX / 2);
     let raised = raised.ok_or_else(invalid)?;
     if !request.dry_run {
-        propose(node, Step::Failover(Failover { revision, raised })).await?;
+        take_over(node, End::Failover(Failover { revision, raised })).await?;
         node.state().migration.wait_for(|progress| progress.phase.is_none()).await;
         tracing::warn!(revision, raised, "the source is declared lost: this cluster takes writes");
     }

@@ -18,7 +18,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_lite::future::{or, zip};
 use prost::Message;
+use urd_base::history::Timeline;
 use urd_base::ids::LeaseId;
+use urd_base::random;
 use urd_base::version::Feature;
 use urd_client::{CALL_TIMEOUT, Client, LEARNER};
 use urd_proto::etcdserverpb::{
@@ -26,7 +28,7 @@ use urd_proto::etcdserverpb::{
 };
 use urd_proto::urdpb::{Check, FinishResponse};
 use urd_store::command::Kind;
-use urd_store::mirror::{Finish, MirrorRequest, Phase, SetPhase, Step};
+use urd_store::mirror::{End, Finish, MirrorRequest, Phase, SetPhase, Step, TakeOver};
 
 use super::super::maintenance;
 use super::alarms;
@@ -173,7 +175,7 @@ async fn switch<N: Log + Upkeep>(
     if !holds_leases && has_leases(&**node) {
         return Err(refused(&needs_upgrade("etcd has granted a lease")));
     }
-    propose(node, Step::Finish(Finish { revision, holds_leases })).await?;
+    take_over(node, End::Finish(Finish { revision, holds_leases })).await?;
     migration.wait_for(|progress| progress.phase.is_none()).await;
     let pause_ms = pause(begun);
     Ok(FinishResponse { revision, hash, pause_ms, ..FinishResponse::default() })
@@ -215,6 +217,18 @@ pub(super) async fn go_back<N: Log>(
 
 pub(super) async fn set_phase<N: Log>(node: &Rc<N>, phase: Phase) -> Result<(), Status> {
     propose(node, Step::SetPhase(SetPhase { phase: phase.into() })).await
+}
+
+/// Ends the migration. The same entry begins a new timeline, if the cluster version has histories.
+pub(super) async fn take_over<N: Log>(node: &Rc<N>, end: End) -> Result<(), Status> {
+    if !node.published().view.members().version().has(Feature::Histories) {
+        return propose(node, end.into()).await;
+    }
+    let number = random::unpredictable().map_err(|error| {
+        Status::new(Code::Internal, format!("urd: get a random number: {error}"))
+    })?;
+    let Timeline(timeline) = Timeline::from_random(number);
+    propose(node, Step::TakeOver(TakeOver { timeline, end: Some(end) })).await
 }
 
 pub(super) async fn propose<N: Log>(node: &Rc<N>, step: Step) -> Result<(), Status> {

@@ -1,0 +1,101 @@
+//! Records the history of a source that is Urd, and checks that its data continue those that were copied.
+//!
+//! A source that was restored can have the same cluster id, and reach the copied revision again with other changes. The copy is then
+//! the only one of the changes after the backup, so it is neither continued nor replaced.
+
+use urd_base::history::History;
+use urd_base::ids::Index;
+use urd_base::version::Feature;
+use urd_proto::etcdserverpb as pb;
+use urd_store::mirror::{Source, Step};
+
+use super::{Follower, Interruption, Member, Position};
+
+impl<M: Member> Follower<M> {
+    /// Asks the source for its history, and records that. Fails if it does not have all changes that were copied.
+    pub(super) async fn update_history(&self) -> Result<(), Interruption> {
+        if !self.member.view().members().version().has(Feature::Histories) {
+            return Ok(());
+        }
+        let status: pb::StatusResponse =
+            self.client.unary("/etcdserverpb.Maintenance/Status", pb::StatusRequest {}).await?;
+        // A source that is a standby changes its history when it takes over, although its data go on.
+        if status.urd_is_standby {
+            return Ok(());
+        }
+        let Some(found) = History::decode(&status.urd_history) else { return Ok(()) };
+        let view = self.member.view();
+        let copied = view.mirror().ok_or(Interruption::Phase)?.revision;
+        let source = Source::read(view.snapshot()).unwrap_or_default();
+        drop(view);
+        let recorded = source.history();
+        if let Some(recorded) = &recorded
+            && copied > 1
+            && !continues(&found, recorded, copied)
+        {
+            let recorded = Box::new(recorded.clone());
+            return Err(Interruption::OtherHistory { found: Box::new(found), recorded, copied });
+        }
+        let newest = Position {
+            timeline: found.timeline,
+            index: Index(status.raft_applied_index),
+            revision: status.header.unwrap_or_default().revision,
+        };
+        let index = self.copied_index(newest, copied);
+        if recorded.as_ref() == Some(&found) && index <= source.index() {
+            return Ok(());
+        }
+        self.propose_all([Step::Source(Source::new(&found, index))]).await
+    }
+
+    /// The index of `newest` or of an earlier position, if the `copied` revision includes it. Otherwise 0.
+    fn copied_index(&self, newest: Position, copied: i64) -> Index {
+        let earlier = self.uncopied.take().filter(|earlier| earlier.timeline == newest.timeline);
+        if newest.revision <= copied {
+            return newest.index;
+        }
+        let oldest = earlier.unwrap_or(newest);
+        if oldest.revision <= copied {
+            self.uncopied.set(Some(newest));
+            return oldest.index;
+        }
+        self.uncopied.set(Some(oldest));
+        Index(0)
+    }
+}
+
+/// Whether data with the history `found` have all changes of `recorded` up to `revision`.
+fn continues(found: &History, recorded: &History, revision: i64) -> bool {
+    if found.origin != recorded.origin {
+        return false;
+    }
+    if found.timeline == recorded.timeline {
+        return true;
+    }
+    let mut since =
+        found.branches.iter().skip_while(|it| it.parent != recorded.timeline).peekable();
+    since.peek().is_some() && since.all(|branch| branch.revision.0 >= revision)
+}
+
+#[cfg(test)]
+mod tests {
+    use urd_base::history::{Origin, Timeline};
+    use urd_base::ids::Revision;
+
+    use super::*;
+
+    #[test]
+    fn a_source_continues_the_copy_unless_it_has_branched_before_its_end() {
+        let first = History::new(Origin(1), Timeline(1));
+        let second = first.branch(Timeline(2), Index(20), Revision(10));
+        assert!(continues(&first, &first, 99));
+        assert!(continues(&second, &first, 10));
+        assert!(!continues(&second, &first, 11));
+        assert!(!continues(&first, &second, 11), "an ancestor");
+        assert!(!continues(&first.branch(Timeline(3), Index(20), Revision(10)), &second, 11));
+        assert!(!continues(&History::new(Origin(2), Timeline(1)), &first, 1));
+        let third = second.branch(Timeline(3), Index(40), Revision(30));
+        assert!(continues(&third, &second, 30));
+        assert!(!continues(&third, &first, 30));
+    }
+}

@@ -1,0 +1,43 @@
+//! The history of the cluster that a migration copies. A take-over branches from it.
+
+use prost::Message;
+use urd_base::history::History;
+use urd_base::ids::Index;
+use urd_engine::Reader;
+
+use crate::keys::SOURCE_KEY;
+
+/// The source's history, and how far the copy has it. The leader proposes it, and the store keeps it until the migration ends.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Source {
+    #[prost(bytes = "vec", tag = "1")]
+    history: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    index: u64,
+}
+
+impl Source {
+    #[must_use]
+    pub fn new(history: &History, index: Index) -> Self {
+        Self { history: history.encode(), index: index.0 }
+    }
+
+    /// The record in a store. `None` if the source is etcd, or has no history yet.
+    #[must_use]
+    pub fn read(reader: &Reader) -> Option<Self> {
+        Self::decode(reader.get(SOURCE_KEY)?).ok()
+    }
+
+    /// `None` if the bytes are invalid.
+    #[must_use]
+    pub fn history(&self) -> Option<History> {
+        History::decode(&self.history)
+    }
+
+    /// An entry of the source's log up to which all key changes are copied, or 0. A watch reports no indexes, so later entries may
+    /// be copied too.
+    #[must_use]
+    pub fn index(&self) -> Index {
+        Index(self.index)
+    }
+}
