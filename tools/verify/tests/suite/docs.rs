@@ -12,6 +12,8 @@
 //! | `<!-- background -->` | does not wait for the block's end |
 //! | `<!-- not run: REASON -->` | does not run the block |
 //!
+//! Each row of `docs/recovery.md` names its tests in `<!-- test: NAME... -->`, as the suite's output names them.
+//!
 //! Nothing is built: `cargo run --profile quick --no-default-features` starts the `urd` that was built with this test.
 
 use std::fmt::Write as _;
@@ -246,6 +248,41 @@ fn links_lead_somewhere() {
             let text = String::from_utf8_lossy(&target);
             let exists = anchor.is_empty() || anchors(&text).iter().any(|known| known == anchor);
             assert!(exists, "{}: {link}: there is no such heading", path.display());
+        }
+    }
+}
+
+/// Whether the suite has a test such as `cluster::failures::NAME`, or a shell case `cases::NAME`.
+fn is_test(name: &str) -> bool {
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
+    let Some((module, function)) = name.rsplit_once("::") else { return false };
+    if module == "cases" {
+        return tests.join(format!("cases/{function}.sh")).is_file();
+    }
+    let module = tests.join("suite").join(module.replace("::", "/"));
+    let source = fs::read_to_string(module.with_extension("rs"))
+        .or_else(|_| fs::read_to_string(module.join("mod.rs")))
+        .unwrap_or_default();
+    let lines: Vec<&str> = source.lines().collect();
+    lines.windows(2).any(|pair| {
+        let has_attribute = pair[0] == "#[test]" || pair[0].starts_with("#[tokio::test");
+        has_attribute && pair[1].contains(&format!("fn {function}("))
+    })
+}
+
+#[test]
+fn each_disaster_names_its_tests() {
+    assert!(is_test("docs::links_lead_somewhere") && !is_test("docs::anchors"));
+    let path = pages().into_iter().find(|path| path.ends_with("recovery.md")).expect("the page");
+    let page = fs::read_to_string(path).expect("read a page");
+    let is_row = |line: &&str| line.starts_with("| ") && !line.starts_with("| disaster |");
+    let rows: Vec<&str> = page.lines().filter(is_row).collect();
+    assert!(!rows.is_empty(), "recovery.md has no table");
+    for row in rows {
+        let comment = row.split_once("<!-- test: ").and_then(|(_, rest)| rest.split_once(" -->"));
+        let (names, _) = comment.unwrap_or_else(|| panic!("no <!-- test: NAME --> in: {row}"));
+        for name in names.split(' ') {
+            assert!(is_test(name), "recovery.md: the suite has no test {name}");
         }
     }
 }

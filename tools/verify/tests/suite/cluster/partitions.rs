@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use tokio_stream::StreamExt;
+use urd_proto::etcdserverpb as pb;
+
 use super::load::Load;
-use crate::harness::{Cluster, Program, get_request, in_network, put_request};
+use crate::harness::{Client, Cluster, Program, get_request, in_network, put_request};
 
 fn run(body: impl Future<Output = ()>) {
     let runtime =
@@ -46,12 +49,30 @@ fn an_isolated_leader_serves_no_stale_reads() {
             if let Ok(Ok(answer)) = read.await {
                 panic!("one that is cut off answered {:?}", answer.kvs);
             }
+            assert_serves_its_own_data(&mut old).await;
             load.wait_for_progress(50).await;
             cluster.network().heal();
             load.wait_for_progress(50).await;
             load.check(&cluster).await;
         });
     });
+}
+
+/// Checks that a member without a majority serves the old value to a serializable read and to a watch.
+async fn assert_serves_its_own_data(client: &mut Client) {
+    let request = pb::RangeRequest { serializable: true, ..get_request("key") };
+    let found = client.range(request).await.expect("a serializable read").kvs.remove(0);
+    assert_eq!(found.value, &b"old"[..]);
+    let start_revision = found.mod_revision;
+    let create = pb::WatchCreateRequest { key: "key".into(), start_revision, ..Default::default() };
+    let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+    let requests =
+        tokio_stream::once(pb::WatchRequest { request_union }).chain(tokio_stream::pending());
+    let watching = client.converse::<_, pb::WatchResponse>("/etcdserverpb.Watch/Watch", requests);
+    let mut responses = watching.await.expect("watch");
+    assert!(responses.message().await.expect("a response").expect("no end").created);
+    let events = responses.message().await.expect("a response").expect("no end").events;
+    assert_eq!(events[0].kv, Some(found));
 }
 
 #[test]
