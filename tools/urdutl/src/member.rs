@@ -120,9 +120,21 @@ impl Member {
     /// The store after the log was applied: the data of a server after its start.
     pub(crate) fn replayed(&self) -> Result<Store, Failure> {
         let mut store = self.store()?;
-        replay(self.identity()?.as_ref(), &self.log()?, &mut store)?;
-        disk_file::read(&self.path)?.inspect(|record| record.found(&mut store));
+        let log = self.log()?;
+        self.found(&log, &mut store)?;
+        replay(self.identity()?.as_ref(), &log, &mut store)?;
         Ok(store)
+    }
+
+    /// Gives a store what a start gives it before the log: the first members, and the history on which the founders have agreed.
+    pub(crate) fn found(&self, log: &Log, store: &mut Store) -> Result<(), Failure> {
+        if let Some(identity) = self.identity()? {
+            bootstrap::begin(store, &identity, &log.entries());
+        }
+        if let Some(record) = disk_file::read(&self.path)? {
+            record.found(store);
+        }
+        Ok(())
     }
 }
 

@@ -9,10 +9,11 @@ use urd_base::ids::{ClusterId, MemberId};
 use urd_base::version::Version;
 use urd_member::raft::entry::decode_hard_state;
 use urd_member::raft::replay::for_each_entry;
-use urd_store::command::raised_version;
+use urd_store::command::{Batch, Command, raised_version};
+use urd_store::mirror::Step;
 use urd_store::{Statistics, Store, View};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, complain};
 use crate::member::{Directories, Log, Member};
 use crate::output::{self, Format};
 
@@ -28,13 +29,17 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
     let identity = member.identity()?.as_ref().map(identity);
     let engine = member.checkpoint()?;
     let sizes = engine.statistics();
-    let view = Store::open(engine)?.view();
+    let store = Store::open(engine)?;
+    let view = store.view();
     let log = member.log()?;
+    let newest = newest_history(&member, store, &log).unwrap_or_else(|_| {
+        complain("warning: the history cannot be read: run `urdutl check`");
+        None
+    });
     let status = json!({
         "identity": identity,
         "cluster_version": cluster_version(&view, &log)?.0,
-        // As of the newest checkpoint.
-        "history": view.members().history().map(history),
+        "history": newest.as_ref().map(history),
         "checkpoint": (sizes.records > 0).then(|| checkpoint(&view, &sizes)),
         // Revisions and key count as of the newest checkpoint, without the later entries of the log.
         "store": {
@@ -69,6 +74,36 @@ fn identity(stored: &StoredIdentity) -> Value {
         // The members that the cluster began with. Empty if the member joined an existing cluster.
         "initial_members": initial.collect::<Vec<_>>(),
     })
+}
+
+/// The history as a start would find it. Verifies the files and applies the log only if an entry after the checkpoint changes it.
+fn newest_history(
+    member: &Member,
+    mut store: Store,
+    log: &Log,
+) -> Result<Option<History>, Failure> {
+    let entries = log.entries();
+    let first = entries.first().max(store.applied().next().0);
+    let mut is_changed = false;
+    for_each_entry(&entries, first, entries.last(), |entry| {
+        let batch = Batch::decode(entry.data).unwrap_or_default();
+        is_changed |= batch.commands().iter().any(changes_history);
+        Ok::<_, Failure>(())
+    })?;
+    if is_changed {
+        store = member.replayed()?;
+    } else {
+        member.found(log, &mut store)?;
+    }
+    Ok(store.members().history().cloned())
+}
+
+fn changes_history(command: &Command) -> bool {
+    match command {
+        Command::Identify(request) => request.next_history().is_some(),
+        Command::Mirror(request) => matches!(request.step, Some(Step::TakeOver(_))),
+        _ => false,
+    }
 }
 
 /// The origin, the timeline, and the place at which that has left its parent.

@@ -13,6 +13,7 @@ read -r origin timeline < <(history_at $C)
 urdctl endpoint status -w json | grep -i -e history -e origin && wrong "the status has new fields without --history"
 kill -9 "$pid"
 wait "$pid" 2>/dev/null
+[ "$(stored data timeline)" = "$timeline" ] || wrong "the directory has the timeline $(stored data timeline)"
 rm -r "$T/data"
 taken() { urdutl snapshot status --history "$T/$1" | cut -d ' ' -f 7- | tr -d ,; }
 index=$(taken backup | cut -d ' ' -f 3)
@@ -30,8 +31,7 @@ for n in 0 1 2; do C=$((C + 10 * n)) healthy || wrong "no cluster: $(last_words 
 restored=$(for n in 0 1 2; do history_at $((C + 10 * n)); done | sort -u)
 [[ $restored =~ ^$origin\ [0-9a-f]{16}$ && $restored != *$timeline ]] || wrong "the restored members have: $restored"
 urdctl scrub --cluster >"$T/out" 2>&1 || wrong "the members disagree: $(cat "$T/out")"
-kill -9 "${pids[@]:1}"
-wait 2>/dev/null
+{ kill -9 "${pids[@]:1}" && wait; } 2>/dev/null
 
 # etcd restores the snapshot and goes on. Its own snapshots and its directory still name the place at which it has branched.
 etcdctl snapshot restore "$T/backup" --name m --data-dir "$T/etcd" "${FIRST[@]}" >"$T/out" 2>&1 || wrong "etcd's restore: $(cat "$T/out")"

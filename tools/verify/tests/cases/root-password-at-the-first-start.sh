@@ -28,7 +28,7 @@ member "${FIRST[@]}" "${FLAG[@]}" --bcrypt-cost 20 --listen-metrics-urls http://
 has_leader() { curl -sm 5 http://127.0.0.1:2381/metrics | grep '^etcd_server_has_leader 1' >/dev/null; }
 eventually has_leader && eventually grep -q '"published"' "$T/m.log" || wrong "there is no leader: $(last_words)"
 curl -fsm 5 http://127.0.0.1:2381/readyz && wrong "it is ready without authentication"
-[ "$(status_of /version)" = 000 ] || wrong "it accepts clients without authentication"
+[ "$(status_of /version -m 1)" = 000 ] || wrong "it accepts clients without authentication"
 kill -9 "$pid"
 wait "$pid" 2>/dev/null
 serve "${FIRST[@]}" "${FLAG[@]}"
