@@ -1,7 +1,7 @@
 //! Keeps a member with `--initial-root-password-file` closed while authentication is disabled.
 //!
-//! Such a member enables authentication before it accepts clients, and refuses to disable it. It can still be disabled: by a member
-//! without the flag, or at the source of a migration, whose users this cluster copies.
+//! Such a member enables authentication before it accepts clients, and refuses to disable it. It can still be disabled: by a
+//! member without the flag, or at the source of a migration, whose users this cluster copies.
 
 use crate::api::node::State;
 use crate::rpc::method::Method;

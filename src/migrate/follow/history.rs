@@ -1,7 +1,7 @@
 //! Records the history of a source that is Urd, and checks that its data continue those that were copied.
 //!
-//! A source that was restored can have the same cluster id, and reach the copied revision again with other changes. The copy is then
-//! the only one of the changes after the backup, so it is neither continued nor replaced.
+//! A source that was restored can have the same cluster id, and reach the copied revision again with other changes. The copy is
+//! then the only one of the changes after the backup, so it is neither continued nor replaced.
 
 use urd_base::history::History;
 use urd_base::ids::Index;

@@ -1,8 +1,8 @@
 //! `--initial-root-password-file`: creates the user `root` and enables authentication, whenever it is disabled.
 //!
-//! The member proposes etcd's usual requests in one batch, so members of earlier releases can apply them. They have no caller, and
-//! the store rejects such requests once authentication is enabled. So only the first of several members has an effect, and a member
-//! that lags cannot reset a password.
+//! The member proposes etcd's usual requests in one batch, so members of earlier releases can apply them. They have no caller,
+//! and the store rejects such requests once authentication is enabled. So only the first of several members has an effect, and a
+//! member that lags cannot reset a password.
 //!
 //! An existing `root` is replaced: while authentication was disabled, any client could set its password.
 //!

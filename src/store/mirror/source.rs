@@ -34,8 +34,8 @@ impl Source {
         History::decode(&self.history)
     }
 
-    /// An entry of the source's log up to which all key changes are copied, or 0. A watch reports no indexes, so later entries may
-    /// be copied too.
+    /// An entry of the source's log up to which all key changes are copied, or 0. A watch reports no indexes, so later entries
+    /// may be copied too.
     #[must_use]
     pub fn index(&self) -> Index {
         Index(self.index)

@@ -329,8 +329,8 @@ impl Policy for CommandPolicy {
     }
 }
 
-/// Logs in. If a password with a line break at its end is refused, tries it without: a variable that Kubernetes takes from a Secret
-/// keeps the line break that `--initial-root-password-file` drops.
+/// Logs in. If a password with a line break at its end is refused, tries it without: a variable that Kubernetes takes from a
+/// Secret keeps the line break that `--initial-root-password-file` drops.
 async fn log_in(link: &Link, name: &str, password: &str) -> Result<Option<Bytes>, Status> {
     let attempt = |password: &str| {
         link.authenticate(pb::AuthenticateRequest {

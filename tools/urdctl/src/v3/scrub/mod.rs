@@ -20,7 +20,7 @@ use crate::output::print;
 /// Verify all files of a member now, and wait for the result. A member repairs the damage that it finds
 #[derive(Debug, Args)]
 pub(crate) struct ScrubArgs {
-    /// Scrub all members, learners too, and compare them. The exit code is 0 only if each was reached, is sound, and agrees
+    /// Scrub and compare all members, learners too. Fail unless each is reached, is sound, and agrees
     #[arg(long)]
     cluster: bool,
 }
