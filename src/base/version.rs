@@ -24,7 +24,7 @@
 //! | 9 | superseded changes that a compaction has removed from one of their two tables only |
 //! | 10 | a limit on the keys that the compares of a transaction read; transactions of 50 levels or more; the mark of a guest in v2's writes; in a migration: changes in pieces, the mark of copied users, the hold on etcd's leases; the mark of entries from etcd's log |
 //! | 11 | snapshots that are files of the engine, and not a tree; the entry that ends a migration without its source |
-//! | 12 | the [history](crate::history) of the data and the disks of the members, in entries, the store and the handshake; a member that replaces another in one entry |
+//! | 12 | the [history](crate::history) of the data, the disks of the members and the marks of terms, in entries, the store and the handshake; a member that replaces another in one entry; in a migration: the source's history, and the take-over that begins a timeline |
 //!
 //! # How to add a feature
 //!

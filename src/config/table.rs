@@ -153,7 +153,7 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Clustering, "initial-cluster-state", Choice(&["new", "existing"]), "new",
         "Whether the first start creates the cluster (new) or joins it (existing)."),
     used(Clustering, "auto-rejoin", Bool, "false",
-        "A member with an empty directory replaces its former self, and a new cluster waits for all members. All need the flag."),
+        "An empty member replaces its former self, and a new cluster waits for all. Set it on all."),
     used(Clustering, "leader-priority", Unsigned, "1",
         "The healthy member with the highest number leads (0: only until another one can)."),
     used(Clustering, "initial-cluster-token", Text, "etcd-cluster",
