@@ -9,7 +9,7 @@ use urd_proto::urdpb::ScrubResponse;
 
 use crate::failure::Failure;
 use crate::go;
-use crate::output::print;
+use crate::output::report;
 use crate::v3::client::Client;
 use crate::v3::methods::{HASH_KV, REPAIR_HASH_KV, STATUS};
 
@@ -52,7 +52,7 @@ pub(super) async fn check(
         return Ok(true);
     }
     if let Some(difference) = different_histories(members) {
-        print(difference)?;
+        report(difference)?;
         return Ok(false);
     }
     let hashes = match comparable_hashes(cluster, members, patience).await {
@@ -65,12 +65,12 @@ pub(super) async fn check(
     let Some(HashKvResponse { hash, hash_revision, .. }) = hashes.first() else { return Ok(true) };
     if hashes.iter().all(|other| other.hash == *hash) {
         let count = members.len();
-        print(format!("{count} members agree: HashKV is {hash} at revision {hash_revision}\n"))?;
+        report(format!("{count} members agree: HashKV is {hash} at revision {hash_revision}\n"))?;
         return Ok(true);
     }
-    print(format!("the members' keys differ at revision {hash_revision}:\n"))?;
+    report(format!("the members' keys differ at revision {hash_revision}:\n"))?;
     for (member, found) in members.iter().zip(&hashes) {
-        print(format!("  {} has HashKV {}\n", member.endpoint, found.hash))?;
+        report(format!("  {} has HashKV {}\n", member.endpoint, found.hash))?;
     }
     Ok(false)
 }

@@ -15,7 +15,7 @@ use super::global::Global;
 use super::methods::{SCRUB, STATUS};
 use crate::failure::Failure;
 use crate::go;
-use crate::output::print;
+use crate::output::report;
 
 /// Verify all files of a member now, and wait for the result. A member repairs the damage that it finds
 #[derive(Debug, Args)]
@@ -114,10 +114,10 @@ async fn scrub(client: &Client, endpoint: &str) -> Result<Option<ScrubResponse>,
     match client.call_within(None, &SCRUB, &ScrubRequest {}).await {
         Ok(response) if response.damage.is_empty() => {
             let took = go::GoDuration(begin.elapsed());
-            print(format!("{endpoint} has no damage: read {} bytes in {took}\n", response.bytes))?;
+            report(format!("{endpoint} has no damage: read {} bytes in {took}\n", response.bytes))?;
             return Ok(Some(response));
         }
-        Ok(response) => print(format!("{endpoint} is damaged: {}\n", response.damage))?,
+        Ok(response) => report(format!("{endpoint} is damaged: {}\n", response.damage))?,
         Err(failure) => eprintln!("cannot scrub {endpoint}: {failure}"),
     }
     Ok(None)
