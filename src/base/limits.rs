@@ -182,8 +182,8 @@ pub const ARCHIVE_BASE_LOG_BYTES: u64 = 64 * MIB as u64;
 pub const ARCHIVE_RETRY_MIN: Duration = Duration::from_secs(1);
 /// Longest pause of the archiver after an error, such as a full disk.
 pub const ARCHIVE_RETRY_MAX: Duration = Duration::from_secs(30);
-/// How often the archiver removes files that are older than `--archive-retention`.
-pub const ARCHIVE_EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the archiver checks that the files for a restore exist, and removes those older than `--archive-retention`.
+pub const ARCHIVE_CHECK_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Timeout of a request that waits for raft: as in etcd, 5 s plus two election timeouts.
 pub const fn request_timeout(election_timeout: Duration) -> Duration {

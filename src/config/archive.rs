@@ -47,6 +47,8 @@ pub struct Restore {
     /// The directory or the URL of the archive to restore from.
     pub place: String,
     pub identity: Option<PathBuf>,
+    /// `--restore-timeline`: the name of the timeline to restore. `None` for the archive's default.
+    pub timeline: Option<String>,
 }
 
 pub(super) fn restore(
@@ -64,8 +66,10 @@ pub(super) fn restore(
     })?;
     if place.is_none() {
         settings.warn_without("restore-identity", "restore-from", warnings);
+        settings.warn_without("restore-timeline", "restore-from", warnings);
     }
-    Ok(place.map(|place| Restore { place, identity: settings.path("restore-identity") }))
+    let timeline = settings.read_optional("restore-timeline", |text| Ok(text.to_owned()))?;
+    Ok(place.map(|place| Restore { place, identity: settings.path("restore-identity"), timeline }))
 }
 
 pub(super) fn build(

@@ -142,6 +142,8 @@ pub(super) const FLAGS: &[Flag] = &[
         "An archive (a URL or a directory) from which the first start of a new cluster takes its data."),
     used(Member, "restore-identity", Text, "",
         "File with the private key of age that decrypts the archive of --restore-from."),
+    used(Member, "restore-timeline", Text, "",
+        "The timeline that --restore-from takes, as `urdutl archive list` names it (empty: the newest)."),
     used(Member, "config-file", Text, "",
         "YAML file with the names of flags as keys. All other flags and variables are then ignored."),
     used(Clustering, "initial-advertise-peer-urls", Urls, "http://localhost:2380",

@@ -14,6 +14,11 @@ pub(super) fn show(page: &mut Page, status: &Status) {
     page.gauge("urd_archive_failing", help, u8::from(status.is_failing.load(Relaxed)));
     let help = "Times that the archive missed entries and needed a new base.";
     page.counter("urd_archive_gaps_total", help, status.gaps.load(Relaxed));
+    let help = "Whether a restore takes this cluster's data only if it names their timeline.";
+    page.gauge("urd_archive_needs_name", help, u8::from(status.needs_name.load(Relaxed)));
+    let help = "Times that an expired file of the archive could not be removed.";
+    let refused = status.refused_removals.load(Relaxed);
+    page.counter("urd_archive_refused_removals_total", help, refused);
     let help = "Newest revision that can be restored from the archive.";
     page.gauge("urd_archive_revision", help, status.revision.load(Relaxed));
     let help = "Age of the newest moment that can be restored from the archive, in seconds.";

@@ -1,33 +1,52 @@
-//! The archiver's thread: takes entries from the queue at every interval, or earlier if there are many, and writes bases in
-//! between.
+//! The archiver's thread. It gives the uploader the entries of the queue, the clock and a storage, and keeps its progress.
 
-use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
-use urd_base::ids::Index;
-use urd_base::limits::ARCHIVE_QUEUE_BYTES_MAX;
-use urd_base::queue;
+use urd_base::limits::{ARCHIVE_QUEUE_BYTES_MAX, ARCHIVE_RETRY_MAX, ARCHIVE_RETRY_MIN};
+use urd_base::{queue, random};
 use urd_store::View;
 
-use super::bucket::{self, Seen, Uploader};
+use super::bucket::{self, Address, Recipients};
 use super::directory::{Directory, OpenError};
 use super::file::Owner;
-use super::options::Options;
+use super::piece::Piece;
 use super::queue::{Needed, Queue};
 use super::status::Status;
 use super::time::Time;
-use super::writer::Writer;
+use super::uploader::{Role, Seen, Settings, Sizes, Storage, Uploader};
 
 /// How long a shutdown waits until the last entries are archived.
 const ARCHIVE_END_TIMEOUT: Duration = Duration::from_secs(3);
-/// The archiver's longest pause between two parts of a base snapshot. Also the pause of an idle uploader.
+/// The archiver's longest pause between two steps.
 const REST_MAX: Duration = Duration::from_millis(50);
-
 /// How long a shutdown lets the archiver go on writing an unfinished base snapshot.
 const LAST_BASE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Where a member archives.
+pub enum Destination {
+    /// `--archive-dir`, and the result of the first attempt to open it.
+    Directory(PathBuf, Result<Directory, OpenError>),
+    /// `--archive-url` and `--archive-recipient`.
+    Bucket(Address, Recipients),
+}
+
+/// How a member archives.
+#[derive(Clone, Debug)]
+pub struct Options {
+    pub owner: Owner,
+    /// `--archive-interval`: how often the archiver completes a file of raft entries. A crash loses at most one interval of them.
+    pub interval: Duration,
+    /// `--archive-retention`: how far back restores must reach. Zero keeps all files.
+    pub retention: Duration,
+    pub election_timeout: Duration,
+    /// A local file with the name of the newest file that is known to be this member's own.
+    pub progress: PathBuf,
+}
 
 pub struct Archiver {
     queue: Queue,
@@ -38,76 +57,46 @@ pub struct Archiver {
 /// The state of the archiver's thread.
 struct Work {
     options: Options,
-    owner: Owner,
+    settings: Settings,
     status: Arc<Status>,
     queue: Queue,
-    view: Box<dyn Fn() -> View + Send>,
+    state: Box<dyn Fn() -> (View, Role) + Send>,
 }
 
 impl Archiver {
-    /// Starts the thread that archives to a directory. `begin` runs first on that thread. `view` returns the store's newest
-    /// published view.
+    /// Starts the archiver's thread. `begin` runs first on that thread. `state` returns the newest published view, and the
+    /// member's role as of that view.
     pub fn start(
-        directory: Result<Directory, OpenError>,
-        (options, owner): (Options, Owner),
+        destination: Destination,
+        options: Options,
         status: Arc<Status>,
         begin: impl FnOnce() + Send + 'static,
-        view: impl Fn() -> View + Send + 'static,
+        state: impl Fn() -> (View, Role) + Send + 'static,
     ) -> io::Result<(Self, Queue)> {
+        let progress = fs::read_to_string(&options.progress).unwrap_or_default();
+        let settings = Settings {
+            interval: options.interval,
+            retention: options.retention,
+            cluster: options.owner.cluster,
+            // A leader without a quorum steps down within two election timeouts.
+            patience: 2 * options.election_timeout + Duration::from_secs(1),
+            progress: Piece::parse(progress.trim_end()),
+            seed: random::unpredictable()?,
+            sizes: Sizes::default(),
+        };
+        // Set `needed` before the raft log is opened, so that the start queues the entries from there on.
         let needed = Needed::default();
-        // Create the archive's writer before the raft log is opened: it sets `needed`, the first entry that the log must keep.
-        let writer = directory.map(|directory| {
-            Writer::new(directory, options.clone(), Arc::clone(&status), needed.clone())
-        });
-        Self::spawn(needed, move |queue| {
-            begin();
-            Work { options, owner, status, queue, view: Box::new(view) }.run(writer);
-        })
-    }
-
-    /// Starts the thread that archives to an S3 bucket. `state` returns the newest published view, and a flag that is true if
-    /// this member leads and the view includes all entries of earlier terms.
-    pub fn start_uploading(
-        settings: bucket::Settings,
-        status: Arc<Status>,
-        begin: impl FnOnce() + Send + 'static,
-        state: impl Fn() -> (View, bool) + Send + 'static,
-    ) -> io::Result<(Self, Queue)> {
-        let needed = Needed::default();
-        Uploader::announce_needs(&settings, &needed);
-        Self::spawn(needed.clone(), move |queue| {
-            begin();
-            status.compare(Index(0), Time::now());
-            let mut uploader = Uploader::new(settings, Arc::clone(&status), needed);
-            let mut ending = None;
-            loop {
-                ending = ending.or(queue.records.is_ending().then(Instant::now));
-                // Get the view before emptying the queue, so that no entry up to the view's applied index is left in it.
-                let ((view, leads), time) = (state(), Time::now());
-                let (seen, records) = (Seen { view, leads, time }, queue.take());
-                let (is_busy, begun) = (!records.is_empty(), Instant::now());
-                let has_base = uploader.step(&seen, records, ending.is_some());
-                status.compare(seen.view.applied(), time);
-                drop(seen);
-                if ending.is_some_and(|since| !has_base || since.elapsed() >= LAST_BASE_TIMEOUT) {
-                    return;
-                }
-                let rest = if is_busy { begun.elapsed().min(REST_MAX) } else { Duration::ZERO };
-                queue.pause(if has_base { rest } else { REST_MAX });
-            }
-        })
-    }
-
-    fn spawn(
-        needed: Needed,
-        run: impl FnOnce(Queue) + Send + 'static,
-    ) -> io::Result<(Self, Queue)> {
-        let ((ends, ended), shared) = (mpsc::channel(), needed.clone());
+        needed.set(Some(Uploader::needed_at_start(settings.progress.as_ref())));
+        status.start(Time::now());
+        let (ends, ended) = mpsc::channel();
+        let shared = needed.clone();
         let records =
             queue::Queue::start("urd-archive", ARCHIVE_QUEUE_BYTES_MAX, move |records| {
                 // The thread drops this sender when it ends, which wakes `Archiver::end`.
                 let _ends: mpsc::Sender<()> = ends;
-                run(Queue { records, needed: shared });
+                begin();
+                let queue = Queue { records, needed: shared };
+                Work { options, settings, status, queue, state: Box::new(state) }.run(destination);
             })?;
         let queue = Queue { records, needed };
         Ok((Self { queue: queue.clone(), ended }, queue))
@@ -123,59 +112,74 @@ impl Archiver {
 }
 
 impl Work {
-    fn run(self, writer: Result<Writer, OpenError>) {
-        self.status.compare(Index(0), Time::now());
-        let Some(mut writer) = self.open(writer) else { return };
+    fn run(mut self, destination: Destination) {
+        let mut recorded = self.settings.progress;
+        let storage: Box<dyn Storage> = match destination {
+            Destination::Bucket(address, recipients) => bucket::storage(address, recipients),
+            Destination::Directory(path, opened) => {
+                let Some(directory) = self.open(&path, opened) else { return };
+                self.settings.progress = recorded.or(directory.own_numbered);
+                Box::new(directory)
+            }
+        };
+        let mut uploader = Uploader::new(self.settings.clone(), storage, Arc::clone(&self.status));
+        let started = Instant::now();
+        let mut last_entries_sent: Option<Instant> = None;
         loop {
             let is_ending = self.queue.records.is_ending();
             // Get the view before emptying the queue, so that no entry up to the view's applied index is left in it.
-            let view = (self.view)();
-            let time = Time::now();
-            let records = self.queue.take();
-            let is_busy = !records.is_empty();
-            writer.add_applied(&view, time, records, Instant::now());
-            self.status.compare(view.applied(), time);
-            drop(view);
-            let begun = Instant::now();
-            if is_ending {
-                writer.complete(begun);
-                // Try to complete the base snapshot at shutdown, so that a small store has one however briefly the member ran.
-                while begun.elapsed() < LAST_BASE_TIMEOUT && writer.write_base(begun) {}
-                return writer.close();
+            let (view, role) = (self.state)();
+            let seen = Seen { view, role, time: Time::now(), now: started.elapsed(), is_ending };
+            let entries = self.queue.take();
+            let is_busy = !entries.is_empty();
+            let has_base = uploader.step(&seen, entries);
+            if let Some(progress) = uploader.progress()
+                && recorded.replace(*progress) != Some(*progress)
+            {
+                self.record(progress);
             }
-            let rest = match writer.write_base(begun) {
-                true if is_busy => begun.elapsed().min(REST_MAX),
-                true => continue,
-                false => self.options.interval,
-            };
-            self.queue.pause(rest);
+            if seen.view.applied().0 > 0 {
+                self.queue.needed.set(uploader.progress().map(|progress| progress.end.index));
+            }
+            if is_ending {
+                let since = *last_entries_sent.get_or_insert_with(Instant::now);
+                if !has_base || since.elapsed() >= LAST_BASE_TIMEOUT {
+                    return uploader.close(&seen);
+                }
+            }
+            let took = started.elapsed() - seen.now;
+            drop(seen);
+            self.queue.pause(match has_base {
+                true if is_busy => took.min(REST_MAX),
+                true => Duration::ZERO,
+                false => REST_MAX,
+            });
         }
+    }
+
+    fn record(&self, progress: &Piece) {
+        // Ignore a failure: at worst, the member begins a new series after a restart.
+        fs::write(&self.options.progress, progress.name() + "\n").ok();
     }
 
     /// Retries opening the archive's directory: a full or missing disk must not keep the member from starting. Returns `None` if
     /// the archiver is stopped first.
-    fn open(&self, mut writer: Result<Writer, OpenError>) -> Option<Writer> {
+    fn open(&self, path: &Path, mut opened: Result<Directory, OpenError>) -> Option<Directory> {
         loop {
-            let error = match writer {
-                Ok(writer) => {
-                    self.status.is_failing.store(false, Ordering::Relaxed);
-                    return Some(writer);
-                }
+            let error = match opened {
+                Ok(directory) => return Some(directory),
                 Err(error) => error,
             };
-            if !self.status.is_failing.swap(true, Ordering::Relaxed) {
+            if !self.status.is_failing.swap(true, Relaxed) {
                 tracing::warn!("cannot archive yet: {error}");
             }
             if self.queue.records.is_ending() {
                 return None;
             }
-            self.queue.pause(self.options.retry());
+            self.queue
+                .pause((3 * self.options.interval).clamp(ARCHIVE_RETRY_MIN, ARCHIVE_RETRY_MAX));
             drop(self.queue.take());
-            let directory = Directory::open(&self.options.directory, self.owner);
-            writer = directory.map(|directory| {
-                let (options, status) = (self.options.clone(), Arc::clone(&self.status));
-                Writer::new(directory, options, status, self.queue.needed.clone())
-            });
+            opened = Directory::open(path, self.options.owner);
         }
     }
 }

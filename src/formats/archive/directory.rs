@@ -1,4 +1,5 @@
-//! An archive's directory belongs to one member: `archive.lock` is locked while the member runs, `owner.json` names it.
+//! An archive in a directory. One member at a time writes to it: `archive.lock` is locked while that member runs, and
+//! `owner.json` names it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -13,6 +14,9 @@ use urd_wal::disk::make_directory;
 
 use super::catalogue::Catalogue;
 use super::file::{Error, Owner};
+use super::output::Draft;
+use super::piece::{Piece, SeriesId};
+use super::uploader::{Scope, Storage, Transfer};
 use super::{last, output};
 
 const LOCK: &str = "archive.lock";
@@ -26,7 +30,7 @@ pub enum OpenError {
     /// Another process uses the directory.
     #[error("archive directory {} is in use by another member: give each member its own --archive-dir", _0.display())]
     InUse(PathBuf),
-    /// Another member has written the archive.
+    /// Another member runs, and writes to the directory.
     #[error(
         "archive directory {} belongs to member {} of cluster {}, and this is member {} of cluster {}: choose an empty \
          --archive-dir for it",
@@ -49,10 +53,9 @@ struct Record {
 /// A directory that this process archives to.
 #[derive(Debug)]
 pub struct Directory {
-    pub(super) path: PathBuf,
-    pub(super) owner: Owner,
-    /// The complete files that the directory had when it was opened.
-    pub(super) catalogue: Catalogue,
+    path: PathBuf,
+    /// The newest numbered file, if this member wrote to the directory last.
+    pub(super) own_numbered: Option<Piece>,
     /// The open file `archive.lock`. Dropping it unlocks the directory.
     _lock: File,
 }
@@ -64,33 +67,89 @@ impl Directory {
             move |source| OpenError::Unusable(Error::io(action, path)(source), path.to_owned())
         };
         make_directory(path).map_err(unusable("make the archive directory"))?;
-        // Check the owner before locking, so that another member's directory is rejected without waiting for its lock.
-        check_owner(path, owner)?;
+        let former =
+            read_owner(path).map_err(|error| OpenError::Unusable(error, path.to_owned()))?;
         let lock = path.join(LOCK);
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(lock);
         let lock = lock.map_err(unusable("open the lock file in"))?;
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-            Err(rustix::io::Errno::WOULDBLOCK) => return Err(OpenError::InUse(path.to_owned())),
+            Err(rustix::io::Errno::WOULDBLOCK) => {
+                let directory = path.to_owned();
+                return Err(match former {
+                    Some(theirs) if theirs != owner => {
+                        OpenError::OtherOwner { directory, theirs, own: owner }
+                    }
+                    _ => OpenError::InUse(directory),
+                });
+            }
             locked => locked.map_err(|errno| unusable("lock")(errno.into()))?,
         }
-        if !check_owner(path, owner)? {
+        if former != Some(owner) {
             write_owner(path, owner).map_err(unusable("write owner.json in"))?;
         }
         output::remove_drafts(path).map_err(unusable("remove incomplete files from"))?;
         last::remove(path).map_err(unusable("remove the file `last` from"))?;
-        let catalogue = Catalogue::read(path).map_err(unusable("list"))?;
-        Ok(Self { path: path.to_owned(), owner, catalogue, _lock: lock })
+        let mut own_numbered = None;
+        if former == Some(owner) {
+            let catalogue = Catalogue::read(path).map_err(unusable("list"))?;
+            own_numbered = catalogue.get(SeriesId::NUMBERED).map(|series| *series.newest());
+        }
+        Ok(Self { path: path.to_owned(), own_numbered, _lock: lock })
+    }
+
+    fn read(&self, scope: Scope) -> io::Result<Vec<(Piece, u64)>> {
+        let (prefix, bound) = scope.names();
+        let mut listed = Vec::new();
+        for entry in fs::read_dir(&self.path)? {
+            let entry = entry?;
+            let name = entry.file_name();
+            let name = name.to_str().filter(|name| name.starts_with(&prefix) && **name > *bound);
+            let Some(piece) = name.and_then(Piece::parse) else { continue };
+            match entry.metadata() {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                metadata => listed.push((piece, metadata?.len())),
+            }
+        }
+        Ok(listed)
     }
 }
 
-/// Whether the directory belongs to `own`. False if it has no owner yet; an error if it has another owner.
-fn check_owner(directory: &Path, own: Owner) -> Result<bool, OpenError> {
-    let unusable = |error| OpenError::Unusable(error, directory.to_owned());
-    match read_owner(directory).map_err(unusable)? {
-        Some(theirs) if theirs != own => {
-            Err(OpenError::OtherOwner { directory: directory.to_owned(), theirs, own })
+impl Storage for Directory {
+    fn is_shared(&self) -> bool {
+        false
+    }
+
+    fn keys(&self) -> u32 {
+        0
+    }
+
+    fn list(&mut self, scope: Scope) -> Result<Vec<(Piece, u64)>, Error> {
+        self.read(scope).map_err(Error::io("list", &self.path))
+    }
+
+    fn put(&mut self, piece: &Piece, bytes: &[u8]) -> Result<u64, Error> {
+        let mut draft = Draft::begin(&self.path, *piece, 0)?;
+        draft.write(bytes)?;
+        draft.finish()
+    }
+
+    fn begin(&mut self, piece: &Piece, bytes: u64) -> Result<Box<dyn Transfer>, Error> {
+        Ok(Box::new(Draft::begin(&self.path, *piece, bytes)?))
+    }
+
+    fn remove(&mut self, piece: &Piece) -> Result<(), Error> {
+        let path = self.path.join(piece.name());
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(Error::io("remove", &path)),
         }
-        found => Ok(found.is_some()),
+    }
+
+    /// Stores the name of `newest` in the file `last`, so that a restore notices missing files.
+    fn close(&mut self, newest: &Piece) {
+        if let Err(error) = last::write(&self.path, newest) {
+            tracing::warn!("cannot record the newest file of the archive: {error}");
+        }
     }
 }
 
@@ -130,16 +189,16 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_one_members() {
+    fn a_directory_has_one_member_at_a_time() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a/b");
         let opened = Directory::open(&path, owner(1)).unwrap();
         assert!(matches!(Directory::open(&path, owner(1)), Err(OpenError::InUse(_))));
-        drop(opened);
         let error = Directory::open(&path, owner(2)).unwrap_err();
         assert!(matches!(error, OpenError::OtherOwner { .. }));
         assert!(error.to_string().contains("belongs to member 1 of cluster 7"), "{error}");
-        Directory::open(&path, owner(1)).unwrap();
+        drop(opened);
+        Directory::open(&path, owner(2)).unwrap();
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The bytes of an archive's files. Little-endian.
 //!
 //! ```text
-//! head     magic 8 ("urd-arch") | format 4 | kind 4 (1 log, 2 base) | cluster 8 | member 8 | timeline 8
+//! head     magic 8 ("urd-arch") | format 4 | kind 4 (1 log, 2 base) | cluster 8 | member 8 | tag 8
 //!          | first entry 8 | crc 4
 //! base     head, then the chunks of the engine's stream, each after its length 4; it has its own checksums
 //! log      head, records, end
@@ -9,7 +9,8 @@
 //! end      magic 8 ("urd-aend") | records 8 | index 8 | term 8 | revision 8 | time 8 | crc 4
 //! ```
 //!
-//! A log has format 1, and a base format 2. A base of format 1 has the stream of a [tree](urd_store::tree).
+//! Files have format 3: the tag is the link in the file's name, and the member is 0. A file with a numbered name has that number
+//! as its tag, and format 1 or 2. A base of format 1 has the stream of a [tree](urd_store::tree).
 //!
 //! A record's revision is 0 if it is not known. Each checksum covers all other bytes of its part. Revision and time are those
 //! after the entry. Files are written under another name, made durable, and renamed (`output`).
@@ -23,12 +24,12 @@ use urd_base::ids::{ClusterId, Index, MemberId, Revision, Term};
 use urd_base::limits::NUMBER_MAX;
 use urd_base::version::NEWER;
 
-use super::catalogue::{Kind, Moment, Piece};
+use super::piece::{Kind, Moment, Piece};
 use super::time::Time;
 
 const MAGIC: [u8; 8] = *b"urd-arch";
 const END_MAGIC: [u8; 8] = *b"urd-aend";
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
 pub(super) const HEAD_BYTES: usize = 52;
 pub(super) const RECORD_HEAD_BYTES: usize = 40;
 pub(super) const END_BYTES: usize = 52;
@@ -121,24 +122,23 @@ fn kind_number(kind: Kind) -> u32 {
     }
 }
 
-pub(super) fn encode_head(
-    owner: Owner,
-    timeline: u64,
-    kind: Kind,
-    first: Index,
-) -> [u8; HEAD_BYTES] {
+/// The number that ties a file's head to its name.
+fn tag(piece: &Piece) -> u64 {
+    if piece.is_numbered() { piece.number } else { piece.link.0 }
+}
+
+pub(super) fn encode_head(owner: Owner, piece: &Piece) -> [u8; HEAD_BYTES] {
     let mut head = [0; HEAD_BYTES];
     head[..8].copy_from_slice(&MAGIC);
-    let format = if kind == Kind::Base { FORMAT } else { 1 };
-    head[8..12].copy_from_slice(&format.to_le_bytes());
-    head[12..16].copy_from_slice(&kind_number(kind).to_le_bytes());
-    put(&mut head[16..48], &[owner.cluster.0, owner.member.0, timeline, first.0]);
+    head[8..12].copy_from_slice(&FORMAT.to_le_bytes());
+    head[12..16].copy_from_slice(&kind_number(piece.kind).to_le_bytes());
+    put(&mut head[16..48], &[owner.cluster.0, owner.member.0, tag(piece), piece.first.0]);
     let crc = crc32fast::hash(&head[..48]);
     head[48..].copy_from_slice(&crc.to_le_bytes());
     head
 }
 
-/// Checks that an archive file's header matches the file's name. Returns its cluster id and member id (0 for files in S3).
+/// Checks that an archive file's header matches the file's name. Returns the cluster id and the member id in it.
 pub(super) fn decode_head(
     head: &[u8; HEAD_BYTES],
     piece: &Piece,
@@ -155,7 +155,7 @@ pub(super) fn decode_head(
         return Err(Error::damaged(file, "the checksum of its head is wrong"));
     }
     let found = (short_number(head, 12), number(head, 32), Index(number(head, 40)));
-    if found != (kind_number(piece.kind), piece.timeline, piece.first) {
+    if found != (kind_number(piece.kind), tag(piece), piece.first) {
         return Err(Error::damaged(file, "its head does not fit its name"));
     }
     Ok(Owner { cluster: ClusterId(number(head, 16)), member: MemberId(number(head, 24)) })

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use urd_base::ids::{Index, Term};
 use urd_base::limits::MIB;
 
-use super::catalogue::{Moment, Piece};
 use super::file::{
     END_BYTES, Error, HEAD_BYTES, Owner, Record, decode_end, decode_head, decode_record,
     record_bytes,
 };
+use super::piece::{Moment, Piece};
 
 /// The content of an archive file, on disk or in an S3 bucket.
 pub(super) trait Input: Read + Seek {}

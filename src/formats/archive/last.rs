@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
-use super::catalogue::Piece;
+use super::piece::Piece;
 
 const LAST: &str = "last";
 

@@ -1,16 +1,19 @@
 //! Point-in-time restores. With `--archive-dir`, a member keeps bases (the whole state after an entry) and the log since then
 //! in separate files. `urdutl restore --archive` makes a data directory from them, as of any revision or time.
 //!
-//! - `queue` passes entries from the log shard to the thread of [`Archiver`]. `writer` decides what to write, `file` defines
-//!   the bytes, `output` and `input` write and read them. Without `--archive-dir` this costs one branch for each entry.
-//! - [`catalogue`] derives from the file names which moments can be restored. `last` shows whether the newest are missing.
-//! - [`bucket`] keeps the archive of a whole cluster in an S3-compatible store instead (`--archive-url`). [`Source`] reads both.
+//! - `queue` passes entries from the log shard to the thread of [`Archiver`], where the [`uploader`] decides what to write. Without
+//!   an archive this costs one branch for each entry.
+//! - The uploader writes to a [`Directory`], or to a [`bucket`] that a whole cluster shares (`--archive-url`). [`Source`] reads both.
+//! - `piece` defines the names of the files, and `file` their bytes. `output` and `input` write and read them.
+//! - An archive may have the data of several clusters and timelines. [`catalogue`] groups the files into `series`, whose names show
+//!   which moments can be restored. `link` keeps copies of one cluster apart. [`choice`] finds the series that a restore takes.
+//!   `last` shows whether the newest files are missing.
 //! - [`restore`] imports a base into a new directory, and applies entries up to the target. [`changes`] lists their effects.
 //!
 //! Entries are archived as applied, so leases, users, v2's keys and compactions are included, and a compaction after the
 //! target does no harm.
 //!
-//! Archiving never delays a put. If the queue or the archive's disk is full, the archive has a gap: the member logs a
+//! Archiving never delays a put. If more entries wait than memory may hold, the archive has a gap: the member logs a
 //! warning, and continues with a new base.
 
 mod archiver;
@@ -18,26 +21,28 @@ mod archiver;
 pub mod bucket;
 pub mod catalogue;
 pub mod changes;
+pub mod choice;
 mod directory;
 mod file;
 mod input;
 mod last;
-mod options;
+mod link;
 mod output;
+mod piece;
 mod queue;
 pub mod restore;
+mod series;
 mod source;
 mod status;
 mod time;
-mod writer;
+pub mod uploader;
 
 #[cfg(test)]
 mod tests;
 
-pub use archiver::Archiver;
+pub use archiver::{Archiver, Destination, Options};
 pub use directory::{Directory, OpenError};
 pub use file::{Error, Owner};
-pub use options::Options;
 pub use queue::Queue;
 pub use source::Source;
 pub use status::Status;

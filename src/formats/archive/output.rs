@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
-use urd_base::ids::{Index, Term};
 use urd_base::limits::MIB;
 
-use super::catalogue::{Kind, Moment, Piece};
-use super::file::{self, Error, Owner, Record};
+use super::file::Error;
+use super::piece::{Kind, Piece};
+use super::uploader::{Sent, Transfer};
 
 /// The suffix of incomplete files.
 const DRAFT: &str = ".new";
@@ -22,6 +22,8 @@ const FLUSH_BYTES: u64 = 4 * MIB as u64;
 
 /// A file that is being written. It gets its name when it is complete. If it is dropped before, it is removed.
 pub(super) struct Draft {
+    directory: PathBuf,
+    piece: Piece,
     path: PathBuf,
     file: BufWriter<File>,
     bytes: u64,
@@ -31,13 +33,21 @@ pub(super) struct Draft {
 
 impl Draft {
     /// Begins a file in `directory`, and preallocates `bytes` where the file system can do that.
-    fn begin(directory: &Path, name: &str, bytes: u64) -> Result<Self, Error> {
+    pub(super) fn begin(directory: &Path, piece: Piece, bytes: u64) -> Result<Self, Error> {
+        let name = if piece.kind == Kind::Base { BASE_DRAFT } else { LOG_DRAFT };
         let path = directory.join(format!("{name}{DRAFT}"));
         // Only the file's owner may read it, because the archive contains password hashes.
         let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
         let file = file.map_err(Error::io("create", &path))?;
-        let draft =
-            Self { path, file: BufWriter::new(file), bytes: 0, unsynced: 0, is_named: false };
+        let draft = Self {
+            directory: directory.to_owned(),
+            piece,
+            path,
+            file: BufWriter::new(file),
+            bytes: 0,
+            unsynced: 0,
+            is_named: false,
+        };
         if bytes > 0
             && let Err(errno @ (Errno::NOSPC | Errno::DQUOT)) =
                 rustix::fs::fallocate(draft.file.get_ref(), FallocateFlags::KEEP_SIZE, 0, bytes)
@@ -47,12 +57,14 @@ impl Draft {
         Ok(draft)
     }
 
-    fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        self.file.write_all(bytes).map_err(Error::io("write", &self.path))?;
-        self.bytes += bytes.len() as u64;
-        self.unsynced += bytes.len() as u64;
-        if self.unsynced >= FLUSH_BYTES {
-            self.sync()?;
+    pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        for bytes in bytes.chunks(MIB) {
+            self.file.write_all(bytes).map_err(Error::io("write", &self.path))?;
+            self.bytes += bytes.len() as u64;
+            self.unsynced += bytes.len() as u64;
+            if self.unsynced >= FLUSH_BYTES {
+                self.sync()?;
+            }
         }
         Ok(())
     }
@@ -63,18 +75,31 @@ impl Draft {
         synced.map_err(Error::io("make durable", &self.path))
     }
 
-    /// Syncs a complete archive file, and gives it its final name, `piece.name()`. Returns `piece` and the file's length.
-    fn finish(mut self, directory: &Path, piece: Piece) -> Result<(Piece, u64), Error> {
+    /// Syncs a complete archive file, and gives it its final name. Returns the file's length.
+    pub(super) fn finish(&mut self) -> Result<u64, Error> {
         self.sync()?;
+        let directory = &self.directory;
         let io = |action| Error::io(action, &self.path);
         // Releases preallocated space that was not used.
         self.file.get_ref().set_len(self.bytes).map_err(io("cut"))?;
         self.file.get_ref().sync_all().map_err(io("make durable"))?;
-        fs::rename(&self.path, directory.join(piece.name())).map_err(io("rename"))?;
+        fs::rename(&self.path, directory.join(self.piece.name())).map_err(io("rename"))?;
         self.is_named = true;
         let synced = File::open(directory).and_then(|directory| directory.sync_all());
         synced.map_err(Error::io("make durable the names in", directory))?;
-        Ok((piece, self.bytes))
+        Ok(self.bytes)
+    }
+}
+
+impl Transfer for Draft {
+    fn send(&mut self, part: &[u8], is_last: bool) -> Result<Sent, Error> {
+        self.write(part)?;
+        if is_last { self.finish().map(Sent::Whole) } else { Ok(Sent::Part) }
+    }
+
+    /// After a failed write or sync, the content of the file is not known.
+    fn can_repeat(&self) -> bool {
+        false
     }
 }
 
@@ -103,78 +128,4 @@ pub(super) fn remove_drafts(directory: &Path) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-pub(super) struct LogWriter {
-    draft: Draft,
-    piece: Piece,
-    term: Term,
-    records: u64,
-}
-
-impl LogWriter {
-    /// Begins a log file of the archive. `first` is the index of its first raft entry.
-    pub(super) fn begin(
-        directory: &Path,
-        owner: Owner,
-        timeline: u64,
-        first: Index,
-    ) -> Result<Self, Error> {
-        let mut draft = Draft::begin(directory, LOG_DRAFT, 0)?;
-        draft.write(&file::encode_head(owner, timeline, Kind::Log, first))?;
-        let piece = Piece { timeline, kind: Kind::Log, first, end: Moment::default() };
-        Ok(Self { draft, piece, term: Term(0), records: 0 })
-    }
-
-    /// Appends the next entry. `end` has the index, revision and time after that entry.
-    pub(super) fn append(&mut self, record: &Record, end: Moment) -> Result<(), Error> {
-        self.draft.write(&file::encode_record(record))?;
-        self.draft.write(&record.batch)?;
-        self.records += 1;
-        (self.piece.end, self.term) = (end, record.term);
-        Ok(())
-    }
-
-    pub(super) fn first(&self) -> Index {
-        self.piece.first
-    }
-
-    /// Completes the archive's log file, which must have at least one entry. Returns the file's description and length.
-    pub(super) fn finish(mut self, directory: &Path) -> Result<(Piece, u64), Error> {
-        self.draft.write(&file::encode_end(self.records, self.piece.end, self.term))?;
-        self.draft.finish(directory, self.piece)
-    }
-}
-
-/// Writes the file of a base snapshot.
-pub(super) struct BaseWriter {
-    draft: Draft,
-    pub(super) piece: Piece,
-}
-
-impl BaseWriter {
-    /// Begins the file of a base snapshot, which will be about `bytes` long.
-    pub(super) fn begin(
-        directory: &Path,
-        owner: Owner,
-        piece: Piece,
-        bytes: u64,
-    ) -> Result<Self, Error> {
-        let mut draft = Draft::begin(directory, BASE_DRAFT, bytes)?;
-        draft.write(&file::encode_head(owner, piece.timeline, Kind::Base, piece.first))?;
-        Ok(Self { draft, piece })
-    }
-
-    /// Appends the next chunk of the snapshot's stream.
-    pub(super) fn append(&mut self, chunk: &[u8]) -> Result<(), Error> {
-        let length =
-            u32::try_from(chunk.len()).expect("invariant: a chunk is at most 512 KiB long");
-        self.draft.write(&length.to_le_bytes())?;
-        self.draft.write(chunk)
-    }
-
-    /// Completes the base snapshot. Returns the file's description and length.
-    pub(super) fn finish(self, directory: &Path) -> Result<(Piece, u64), Error> {
-        self.draft.finish(directory, self.piece)
-    }
 }

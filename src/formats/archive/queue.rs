@@ -10,11 +10,12 @@ use bytes::Bytes;
 use urd_base::ids::{Index, Revision, Term};
 use urd_base::queue;
 
-use super::catalogue::Moment;
-use super::file::{Record, UNKNOWN};
+use super::file::UNKNOWN;
+use super::piece::Moment;
 use super::time::Time;
+use super::uploader::Applied;
 
-/// Once this many bytes are queued, the archiver writes them without waiting for the end of `--archive-interval`.
+/// Once this many bytes are queued, the archiver takes them without waiting for the end of its pause.
 const ARCHIVE_QUEUE_WAKE_BYTES: usize = 4 << 20;
 /// Bytes that an entry takes in the queue, in addition to its batch.
 const ENTRY_BYTES: usize = 128;
@@ -22,11 +23,11 @@ const ENTRY_BYTES: usize = 128;
 /// The queue that carries applied entries from the log shard to the archiver. Clones share it.
 #[derive(Clone)]
 pub struct Queue {
-    pub(super) records: Arc<queue::Queue<Record>>,
+    pub(super) records: Arc<queue::Queue<Applied>>,
     pub(super) needed: Needed,
 }
 
-/// Index of the first raft entry that is not in a complete archive file yet. Not set while the archive has a gap.
+/// Index of the first raft entry that the archiver would need after a restart.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Needed(Arc<AtomicU64>);
 
@@ -47,19 +48,28 @@ impl Queue {
         self.needed.get()
     }
 
-    /// Queues an applied entry. `revision` is the store's revision after the entry, if known.
-    pub fn push(&self, index: Index, term: Term, revision: Option<Revision>, batch: Bytes) {
+    /// Queues an applied entry. `revision` is the store's revision after the entry, if known. `proposal` is the encoded id of its
+    /// proposal, or empty.
+    pub fn push(
+        &self,
+        index: Index,
+        term: Term,
+        revision: Option<Revision>,
+        proposal: &[u8],
+        batch: Bytes,
+    ) {
         let bytes = batch.len() + ENTRY_BYTES;
         let revision = revision.unwrap_or(UNKNOWN);
         let moment = Moment { index, revision, time: Time::now() };
-        self.records.push(bytes, |records| records.push(Record { moment, term, batch }));
+        let entry = Applied::new(moment, term, proposal, batch);
+        self.records.push(bytes, |records| records.push(entry));
     }
 
     /// Takes all queued entries.
-    pub(super) fn take(&self) -> Vec<Record> {
+    pub(super) fn take(&self) -> Vec<Applied> {
         let mut records = Vec::new();
         self.records.take(&mut records);
-        self.records.release(records.iter().map(|it| it.batch.len() + ENTRY_BYTES).sum());
+        self.records.release(records.iter().map(|it| it.record.batch.len() + ENTRY_BYTES).sum());
         records
     }
 

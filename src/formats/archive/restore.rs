@@ -1,6 +1,7 @@
 //! Restores a store from an archive: imports a base into a new directory, and applies the entries that follow it.
 
 use thiserror::Error;
+use urd_base::history::{History, Origin};
 use urd_base::ids::Revision;
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::mirror::{self, Finish, Mirror, Phase, Release, SetPhase, Settled, Step};
@@ -8,11 +9,12 @@ use urd_store::storage::{Failure, Import};
 use urd_store::{Fault, Store};
 use urd_wal::disk::Disk;
 
-use super::catalogue::{Kind, Moment, NotArchived, Piece, Target};
+use super::catalogue::{Kind, Moment, NotArchived, Piece, Target, UNNAMED};
+use super::choice::choose;
 use super::file::{self, Owner, Record, UNKNOWN};
 use super::input::{LogReader, Reader};
 use super::time::Time;
-use super::{Source, output};
+use super::{Source, link, output};
 
 /// Why nothing was restored.
 #[derive(Debug, Error)]
@@ -40,20 +42,45 @@ pub struct Restored<D: Disk> {
     /// The store's directory.
     disk: D,
     pub moment: Moment,
-    /// The member that wrote the archive.
+    /// The cluster that wrote the archive.
     pub owner: Owner,
 }
 
 /// The files that restore `target`: a base snapshot, and the logs after it.
 pub fn plan(archive: &Source, target: Target) -> Result<(Piece, Vec<Piece>), RestoreError> {
-    Ok(archive.catalogue().plan(target, archive.last)?)
+    Ok(archive.choice()?.plan(target, archive.last())?)
 }
 
 /// Checks that the archive has all files needed to restore its newest state. If it is a local directory, also checks that no file
 /// is truncated. Does not verify the files' contents.
 pub fn check_files(archive: &Source) -> Result<(), RestoreError> {
-    let pieces = archive.catalogue().pieces();
-    for piece in pieces.iter().filter(|_| archive.directory().is_some()) {
+    if archive.directory().is_some() {
+        check_lengths(archive)?;
+    }
+    if archive.catalogue().pieces().next().is_none() {
+        return Ok(());
+    }
+    // An archive that cannot be restored yet is no error while a base snapshot is being written. That snapshot may also have been
+    // completed just now, so list the archive again before failing.
+    match (check_newest(archive), archive.directory()) {
+        (Err(_), Some(directory)) if output::has_base_draft(directory) => Ok(()),
+        (Err(_), Some(directory)) => {
+            check_newest(&Source::open(directory, None)?.with_timeline(archive.timeline.clone()))
+        }
+        (checked, _) => checked,
+    }
+}
+
+/// Several candidates are no fault of the files.
+fn check_newest(archive: &Source) -> Result<(), RestoreError> {
+    if archive.timeline.is_none() && choose(archive.catalogue(), None).is_err() {
+        return Ok(());
+    }
+    plan(archive, Target::Newest).map(drop)
+}
+
+fn check_lengths(archive: &Source) -> Result<(), RestoreError> {
+    for piece in archive.catalogue().pieces() {
         let checked = archive.read(piece).and_then(|file| match piece.kind {
             Kind::Log => LogReader::open(file, piece).map(drop),
             Kind::Base => Reader::open(file, piece).and_then(|(mut base, _)| base.skip_chunks()),
@@ -65,20 +92,30 @@ pub fn check_files(archive: &Source) -> Result<(), RestoreError> {
             checked => checked?,
         }
     }
-    // An archive that cannot be restored yet is no error while a base snapshot is being written. That snapshot may also have been
-    // completed just now, so list the archive again before failing.
-    match (plan(archive, Target::Newest), archive.directory()) {
-        (Err(_), _) if pieces.is_empty() => Ok(()),
-        (Err(_), Some(directory)) if output::has_base_draft(directory) => Ok(()),
-        (Err(_), Some(directory)) => {
-            plan(&Source::open(directory, None)?, Target::Newest).map(drop)
-        }
-        (planned, _) => planned.map(drop),
-    }
+    Ok(())
 }
 
-/// Restores the store as of `target` into the empty directory `disk`. The caller must write a checkpoint to make it durable.
+/// Restores the store as of `target` into the empty directory `disk`, as the first state of a new timeline. The caller must write
+/// a checkpoint to make it durable.
 pub async fn restore<D: Disk>(
+    archive: &Source,
+    target: Target,
+    disk: D,
+) -> Result<Restored<D>, RestoreError> {
+    let mut restored = replay(archive, target, disk).await?;
+    if restored.store.members().history().is_none() {
+        // All members that are restored from this cluster's archives must get the same origin.
+        let origin = Origin::from_random(link::hash([restored.owner.cluster.0]));
+        restored.store.restore_history(&History::new(origin, UNNAMED));
+    }
+    restored.store.branch_off();
+    restored.end_migration()?;
+    restored.store.publish();
+    Ok(restored)
+}
+
+/// Builds in the empty directory `disk` exactly the store that the cluster had at `target`.
+pub async fn replay<D: Disk>(
     archive: &Source,
     target: Target,
     disk: D,
@@ -90,7 +127,6 @@ pub async fn restore<D: Disk>(
             break;
         }
     }
-    restored.end_migration()?;
     restored.store.publish();
     Ok(restored)
 }

@@ -1,10 +1,15 @@
 //! An archive for reading: a directory, or a bucket.
 
+use std::collections::BTreeMap;
 use std::fs::File;
+use std::io::{self, Cursor};
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+
 use super::bucket::{Address, Listing, PrivateKey, read_identities};
-use super::catalogue::{Catalogue, Piece};
+use super::catalogue::{Catalogue, NotArchived, Piece, Span, Standing};
+use super::choice::{Choice, choose, needs_name};
 use super::file::Error;
 use super::input::Input;
 use super::last;
@@ -13,12 +18,15 @@ use super::last;
 pub struct Source {
     backend: Backend,
     /// The archive's newest file, as recorded at shutdown. `None` while the member runs, after a crash, and for object storage.
-    pub(super) last: Option<Piece>,
+    last: Option<Piece>,
+    /// The name of the timeline to read. `None` for the default.
+    pub(super) timeline: Option<String>,
 }
 
 enum Backend {
     Directory(PathBuf, Catalogue),
     Bucket(Box<Listing>, Vec<PrivateKey>),
+    Memory(BTreeMap<String, Bytes>, Catalogue),
 }
 
 impl Source {
@@ -31,24 +39,63 @@ impl Source {
     pub fn open(place: &Path, identity: Option<&Path>) -> Result<Self, Error> {
         let identities = identity.map(read_identities).transpose()?.unwrap_or_default();
         if let Some(url) = place.to_str().filter(|text| Self::is_url(text)) {
-            let invalid =
-                |reason| Error::io("use", Path::new("the URL"))(std::io::Error::other(reason));
+            let invalid = |reason| Error::io("use", Path::new("the URL"))(io::Error::other(reason));
             let listing = Listing::of(&Address::parse(url).map_err(invalid)?)?;
             return Ok(Self {
                 backend: Backend::Bucket(Box::new(listing), identities),
                 last: None,
+                timeline: None,
             });
         }
         // A stopping member writes the name of its newest archive file to the file `last`. Read that before listing the
         // directory: otherwise it could name a file that is newer than the listing, and so seems to be missing.
         let last = last::read(place);
         let catalogue = Catalogue::read(place).map_err(Error::io("read the archive", place))?;
-        Ok(Self { backend: Backend::Directory(place.to_owned(), catalogue), last })
+        Ok(Self { backend: Backend::Directory(place.to_owned(), catalogue), last, timeline: None })
+    }
+
+    /// An archive whose files are in memory, by their names.
+    pub fn in_memory(files: BTreeMap<String, Bytes>) -> Self {
+        let catalogue = files.keys().filter_map(|name| Piece::parse(name)).collect();
+        Self { backend: Backend::Memory(files, catalogue), last: None, timeline: None }
+    }
+
+    /// Reads the timeline with this name instead of the default.
+    #[must_use]
+    pub fn with_timeline(self, timeline: Option<String>) -> Self {
+        Self { timeline, ..self }
+    }
+
+    /// The series that a restore takes.
+    pub fn choice(&self) -> Result<Choice<'_>, NotArchived> {
+        let catalogue = self.catalogue();
+        let choice = choose(catalogue, self.timeline.as_deref())?;
+        if let Some(last) = self.last()
+            && last.standing == Standing::Used
+            && catalogue.get(last.series).is_none()
+            && self.timeline.is_none()
+        {
+            let reason =
+                format!("the archive lacks a file, {}, and its whole timeline", last.name());
+            return Err(needs_name(reason, &catalogue.series()));
+        }
+        Ok(choice)
+    }
+
+    /// The newest range that a restore can take. `None` if there is none, or if it needs the name of a timeline.
+    pub fn newest_span(&self) -> Option<Span> {
+        self.choice().ok()?.series.spans().pop()
+    }
+
+    /// The file that the newest state must reach. A name with a link asks for an earlier state.
+    pub(super) fn last(&self) -> Option<Piece> {
+        let has_link = self.timeline.as_ref().is_some_and(|name| name.split('-').count() > 2);
+        if has_link { None } else { self.last }
     }
 
     pub fn catalogue(&self) -> &Catalogue {
         match &self.backend {
-            Backend::Directory(_, catalogue) => catalogue,
+            Backend::Directory(_, catalogue) | Backend::Memory(_, catalogue) => catalogue,
             Backend::Bucket(listing, _) => &listing.catalogue,
         }
     }
@@ -56,7 +103,7 @@ impl Source {
     pub(super) fn directory(&self) -> Option<&Path> {
         match &self.backend {
             Backend::Directory(path, _) => Some(path),
-            Backend::Bucket(..) => None,
+            Backend::Bucket(..) | Backend::Memory(..) => None,
         }
     }
 
@@ -64,15 +111,19 @@ impl Source {
         match &self.backend {
             Backend::Directory(directory, _) => read_file(directory, piece),
             Backend::Bucket(listing, identities) => listing.open(piece, identities),
+            Backend::Memory(files, _) => {
+                let name = piece.name();
+                let missing =
+                    || Error::io("open", Path::new(&name))(io::ErrorKind::NotFound.into());
+                let bytes = files.get(&name).ok_or_else(missing)?.clone();
+                Ok((name.into(), Box::new(Cursor::new(bytes))))
+            }
         }
     }
 }
 
 /// Opens the archive file `piece` in `directory`. Returns its path and its content.
-pub(super) fn read_file(
-    directory: &Path,
-    piece: &Piece,
-) -> Result<(PathBuf, Box<dyn Input>), Error> {
+fn read_file(directory: &Path, piece: &Piece) -> Result<(PathBuf, Box<dyn Input>), Error> {
     let path = directory.join(piece.name());
     let file = File::open(&path).map_err(Error::io("open", &path))?;
     Ok((path, Box::new(file)))

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use urd_base::ids::Index;
 
-use super::Time;
-use super::catalogue::Moment;
+use super::piece::Moment;
+use super::time::Time;
 
 #[derive(Debug, Default)]
 pub struct Status {
@@ -16,7 +16,11 @@ pub struct Status {
     pub is_failing: AtomicBool,
     /// How often the archive has lost entries, and so needed a new base snapshot.
     pub gaps: AtomicU64,
-    /// The newest revision that can be restored.
+    /// Whether a restore takes this cluster's data only if it names their timeline.
+    pub needs_name: AtomicBool,
+    /// How often an expired file could not be removed.
+    pub refused_removals: AtomicU64,
+    /// The newest revision that can be restored; 0 if none can.
     pub revision: AtomicI64,
     /// The time of the newest entry that can be restored, in milliseconds since 1970.
     pub time: AtomicU64,
@@ -24,14 +28,27 @@ pub struct Status {
     index: AtomicU64,
     /// Unix time in milliseconds up to which the archive has all applied entries. At first, the time of the archiver's start.
     covered: AtomicU64,
+    /// The first value of `covered`.
+    started: AtomicU64,
 }
 
 impl Status {
-    pub(super) fn complete(&self, newest: Moment) {
-        self.revision.store(newest.revision.0, Relaxed);
-        self.time.store(newest.time.0, Relaxed);
-        self.index.store(newest.index.0, Relaxed);
-        self.covered.fetch_max(newest.time.0, Relaxed);
+    pub(super) fn start(&self, time: Time) {
+        self.started.store(time.0, Relaxed);
+        self.covered.store(time.0, Relaxed);
+    }
+
+    /// Records the newest moment that can be restored. It is earlier than the last one if a file has vanished.
+    pub(super) fn set_restorable(&self, newest: Option<Moment>) {
+        let Moment { index, revision, time } = newest.unwrap_or_default();
+        self.revision.store(revision.0, Relaxed);
+        self.time.store(time.0, Relaxed);
+        if self.index.swap(index.0, Relaxed) <= index.0 {
+            self.covered.fetch_max(time.0, Relaxed);
+        } else {
+            let covered = newest.map_or(self.started.load(Relaxed), |it| it.time.0);
+            self.covered.store(covered, Relaxed);
+        }
     }
 
     /// `applied` was the member's applied index at `time`. If that entry is archived, marks the archive as complete up to `time`.

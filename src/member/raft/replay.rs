@@ -174,8 +174,16 @@ pub(super) fn check_next(store: &Store, entry: &Entry) -> Result<(), Fatal> {
 
 /// Receives all applied entries, for the archive.
 pub trait ApplyObserver {
-    /// Called for each applied raft entry. `revision` is the store's revision after it, if known.
-    fn applied(&mut self, index: Index, term: Term, revision: Option<Revision>, batch: Bytes);
+    /// Called for each applied raft entry. `revision` is the store's revision after it, if known. `proposal` is the encoded id of
+    /// its proposal, or empty.
+    fn applied(
+        &mut self,
+        index: Index,
+        term: Term,
+        revision: Option<Revision>,
+        proposal: &[u8],
+        batch: Bytes,
+    );
 
     /// The first entry that the log must keep, because the archive would need it after a crash. `None` if it needs none.
     fn needed(&self) -> Option<Index>;
@@ -186,11 +194,21 @@ pub(super) fn observe(store: &Store, entry: &Entry, observer: &mut Option<Box<dy
     if let Some(observer) = observer {
         // Cloning the entry is cheap: its data is reference-counted.
         let batch = batch_bytes(entry.clone());
-        observer.applied(store.applied(), store.term(), Some(store.revision()), batch);
+        observer.applied(
+            store.applied(),
+            store.term(),
+            Some(store.revision()),
+            proposal(entry),
+            batch,
+        );
     }
 }
 
-/// Gives `observer` (the archive) the already applied entries that it still needs. Does nothing if the log lacks one of them.
+fn proposal(entry: &Entry) -> &[u8] {
+    entry.context.get(..ProposalId::BYTES).unwrap_or_default()
+}
+
+/// Gives `observer` (the archive) the already applied entries that it still needs, as far as the log has them.
 pub(super) fn observe_applied<D: ReadDisk>(
     entries: &Entries<'_, D>,
     store: &Store,
@@ -198,13 +216,13 @@ pub(super) fn observe_applied<D: ReadDisk>(
 ) -> Result<(), Fatal> {
     let applied = store.applied().0;
     let Some(Index(needed)) = observer.needed() else { return Ok(()) };
-    if needed < entries.first() || entries.last() < applied {
+    if entries.last() < applied {
         return Ok(());
     }
-    for_each_entry(entries, needed, applied, |entry| {
+    for_each_entry(entries, needed.max(entries.first()), applied, |entry| {
         let (index, term) = (Index(entry.index), Term(entry.term));
         let revision = (index == store.applied()).then(|| store.revision());
-        observer.applied(index, term, revision, batch_bytes(entry));
+        observer.applied(index, term, revision, proposal(&entry), batch_bytes(entry.clone()));
         Ok(())
     })
 }

@@ -237,8 +237,7 @@ impl Session {
             return RunError::Repair(setback.to_string());
         };
         let archive = self.config.archive.as_ref().map(|archive| archive.place.to_string());
-        let spans =
-            |place| archive::Source::open(Path::new(place), None).ok()?.catalogue().spans().pop();
+        let spans = |place| archive::Source::open(Path::new(place), None).ok()?.newest_span();
         let backup = match archive.as_ref().map(|place| (place, spans(place))) {
             Some((place, Some(span))) => format!(
                 "restore revision {} of {} with `urdutl restore --archive '{place}'`",

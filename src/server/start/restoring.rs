@@ -28,7 +28,10 @@ pub fn run(config: &Config, start: Start<'_>) -> Result<(), RunError> {
     let place = restore.place.clone();
     // List the archive first, and then ask the peers whether the cluster already runs. If it does not, the listing cannot contain
     // files that the restored cluster has uploaded.
-    let open = move || Source::open(Path::new(&restore.place), restore.identity.as_deref());
+    let open = move || {
+        let source = Source::open(Path::new(&restore.place), restore.identity.as_deref());
+        source.map(|source| source.with_timeline(restore.timeline))
+    };
     let source = stop.unless_set(PATIENCE, open)?.ok_or(RunError::Stopped)?;
     if config.initial_cluster_state == ClusterState::Existing
         || session::cluster_runs(config, start)?
@@ -41,6 +44,10 @@ pub fn run(config: &Config, start: Start<'_>) -> Result<(), RunError> {
     let (data_dir, wal_dir) = (config.data_dir.clone(), config.wal_dir.clone());
     let target = Target { data_dir, wal_dir, identity: bootstrap::of_new_cluster(config) };
     tracing::info!("restoring the newest state of --restore-from");
+    if let Ok(choice) = source.choice() {
+        tracing::info!(timeline = %choice.series.id(), "chose a timeline of the archive");
+        choice.skipped.iter().for_each(|skipped| tracing::warn!("{skipped}"));
+    }
     let work = move || {
         let member = NewMember::begin(target).map_err(|error| failed(&error))?;
         let disk = PlainDisk::open(&member.tree_dir());
@@ -49,6 +56,9 @@ pub fn run(config: &Config, start: Start<'_>) -> Result<(), RunError> {
         let restored = restored.map_err(|error| match error {
             restore::RestoreError::NotArchived(error @ NotArchived::Incomplete { .. }) => {
                 RunError::Restore(format!("{place}: {error}, a flag of `urdutl restore`"))
+            }
+            restore::RestoreError::NotArchived(error @ NotArchived::NeedsName { .. }) => {
+                RunError::Restore(format!("{place}: {error}"))
             }
             restore::RestoreError::NotArchived(error) => RunError::Restore(format!(
                 "{place}: {error}. A cluster that begins empty must start without this flag"

@@ -10,7 +10,8 @@ use urd_base::ids::{Index, Revision, Term};
 use urd_base::limits::LOCK_TIMEOUT;
 use urd_config::Config;
 use urd_config::archive::{Archive, Destination};
-use urd_formats::archive::{Archiver, Directory, OpenError, Options, Owner, Queue, bucket};
+use urd_formats::archive::uploader::Role;
+use urd_formats::archive::{self, Archiver, Directory, OpenError, Options, Owner, Queue};
 use urd_member::raft::replay::ApplyObserver;
 use urd_runtime as runtime;
 
@@ -19,13 +20,13 @@ use crate::server::shard::Shared;
 use crate::system::SystemError;
 use crate::system::stop::Stop;
 
-/// The file that records up to which entry this member's log has been uploaded to the archive's bucket.
+/// The file that records up to which entry this member's log is in the archive.
 const UPLOADED: &str = "uploaded";
 
 /// Starts the archiver, and returns it with its queue of applied entries. `None` if no archive is configured.
 ///
 /// # Errors
-/// The archive's directory belongs to another member, or is locked. After other errors of the directory, the archiver retries.
+/// Another process uses the archive's directory. After other errors of the directory, the archiver retries.
 pub fn start(
     config: &Config,
     shared: &Arc<Shared>,
@@ -43,35 +44,30 @@ pub fn start(
     let Identity { cluster, member } = shared.identity;
     let status = Arc::clone(&shared.metrics.archive);
     status.is_on.store(true, Relaxed);
-    let takes_over = config.restore.as_ref().is_some_and(|it| it.place == place.to_string());
-    let shared = Arc::clone(shared);
-    let started = match place {
-        Destination::Directory(directory) => {
-            let owner = Owner { cluster, member };
-            let opened = open(&directory, owner, stop)?;
-            let view = move || shared.published.load().view.clone();
-            let options = Options { directory, interval, retention };
-            Archiver::start(opened, (options, owner), status, begin, view)
+    let owner = Owner { cluster, member };
+    let destination = match place {
+        Destination::Directory(path) => {
+            let opened = open(&path, owner, stop)?;
+            archive::Destination::Directory(path, opened)
         }
         Destination::Bucket(address, recipients) => {
-            let progress = config.state_dir().join(UPLOADED);
-            let settings = bucket::Settings {
-                address,
-                recipients,
-                interval,
-                retention,
-                cluster,
-                takes_over,
-                progress,
-            };
-            Archiver::start_uploading(settings, status, begin, move || {
-                let published = shared.published.load();
-                let leads =
-                    published.leader == Some(member) && published.view.term() == published.term;
-                (published.view.clone(), leads)
-            })
+            archive::Destination::Bucket(address, recipients)
         }
     };
+    let election_timeout = config.election_timeout;
+    let progress = config.state_dir().join(UPLOADED);
+    let options = Options { owner, interval, retention, election_timeout, progress };
+    let shared = Arc::clone(shared);
+    let started = Archiver::start(destination, options, status, begin, move || {
+        let published = shared.published.load();
+        let role = match published.leader {
+            _ if published.view.term() != published.term => Role::Unsettled,
+            Some(leader) if leader == member => Role::Leader,
+            Some(_) => Role::Follower,
+            None => Role::Unsettled,
+        };
+        (published.view.clone(), role)
+    });
     let failed = |error| SystemError::Executor { what: format!("start the archiver: {error}") };
     Ok(Some(started.map_err(failed)?))
 }
@@ -97,8 +93,15 @@ fn open(
 pub struct Feed(pub Queue);
 
 impl ApplyObserver for Feed {
-    fn applied(&mut self, index: Index, term: Term, revision: Option<Revision>, batch: Bytes) {
-        self.0.push(index, term, revision, batch);
+    fn applied(
+        &mut self,
+        index: Index,
+        term: Term,
+        revision: Option<Revision>,
+        proposal: &[u8],
+        batch: Bytes,
+    ) {
+        self.0.push(index, term, revision, proposal, batch);
     }
 
     fn needed(&self) -> Option<Index> {

@@ -1,21 +1,20 @@
-//! `urdutl archive list` and `urdutl restore`: list the revisions in an archive, and create a data directory as of one.
+//! The commands of `urdutl archive`, and `urdutl restore`, which creates a data directory as of a revision or a time.
 //!
 //! The member may continue to archive meanwhile: files with their final names are complete.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::PathBuf;
 
 use futures_lite::future::block_on;
-use serde::Serialize;
 use urd::server::start::new_member::NewMember;
 use urd_base::ids::Revision;
-use urd_formats::archive::catalogue::{self, Span};
-use urd_formats::archive::restore::{RestoreError, check_files, plan, restore};
-use urd_formats::archive::{Error, Source, Time};
-use urd_store::storage;
+use urd_formats::archive::catalogue;
+use urd_formats::archive::restore::{plan, restore};
+use urd_formats::archive::{Source, Time};
 use urd_wal::disk::plain::PlainDisk;
 
-use crate::archive_location::{Location, open};
+use crate::archive_list::list;
+use crate::archive_location::{Location, open, warn_of_skipped};
 use crate::failure::{Failure, complain};
 use crate::output::Format;
 use crate::target::Target;
@@ -31,8 +30,9 @@ pub(crate) enum Command {
 /// Print the revisions and times that can be restored from an archive
 ///
 /// Each line is a range without a gap. A gap has missing entries, for example because the archive's disk was full, or
-/// because the member was down and got a snapshot from the others. The exit code is 1 if a file in a directory is cut
-/// short, or if the newest state cannot be restored because a file is missing.
+/// because the member was down and got a snapshot from the others. If the archive has several timelines or a branch, a
+/// line before the ranges names each timeline. The exit code is 1 if a file in a directory is cut short, or if the newest
+/// state cannot be restored because a file is missing.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
     #[command(flatten)]
@@ -51,6 +51,9 @@ pub(crate) struct RestoreArgs {
     /// A file with the private key that decrypts the archive, in the format of the tool `age`
     #[arg(long, value_name = "FILE")]
     identity: Option<PathBuf>,
+    /// The timeline to restore, as `urdutl archive list` names it [default: the newest descendant]
+    #[arg(long, value_name = "NAME")]
+    timeline: Option<String>,
     /// Restore the state at this revision [default: the newest state]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: Option<i64>,
@@ -64,29 +67,6 @@ pub(crate) struct RestoreArgs {
     target: Target,
 }
 
-/// One line of `urdutl archive list`: a range of revisions and times that can be restored without a gap.
-#[derive(Serialize)]
-struct Listed {
-    first_revision: i64,
-    last_revision: i64,
-    first_time: String,
-    last_time: String,
-    timeline: u64,
-}
-
-impl Listed {
-    fn of(span: &Span) -> Self {
-        let (begin, end) = (span.begin(), span.end());
-        Self {
-            first_revision: begin.revision.0,
-            last_revision: end.revision.0,
-            first_time: begin.time.to_string(),
-            last_time: end.time.to_string(),
-            timeline: span.timeline(),
-        }
-    }
-}
-
 pub(crate) fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     match command {
         Command::List(args) => list(&args.location.open()?, format, out),
@@ -95,27 +75,9 @@ pub(crate) fn run(command: &Command, format: Format, out: &mut impl Write) -> Re
     }
 }
 
-fn list(archive: &Source, format: Format, out: &mut impl Write) -> Result<(), Failure> {
-    let spans: Vec<Listed> = archive.catalogue().spans().iter().map(Listed::of).collect();
-    if format == Format::Json {
-        let text = serde_json::to_string(&spans).map_err(io::Error::from)?;
-        writeln!(out, "{text}")?;
-        return Ok(check_files(archive)?);
-    }
-    if spans.is_empty() {
-        return Err(Failure::unusable(catalogue::NotArchived::Nothing));
-    }
-    for Listed { first_revision, last_revision, first_time, last_time, .. } in &spans {
-        writeln!(
-            out,
-            "revisions {first_revision} to {last_revision}, {first_time} to {last_time}"
-        )?;
-    }
-    Ok(check_files(archive)?)
-}
-
 pub(crate) fn run_restore(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failure> {
-    let archive = open(&args.archive, args.identity.as_deref())?;
+    let archive =
+        open(&args.archive, args.identity.as_deref())?.with_timeline(args.timeline.clone());
     if args.list {
         return list(&archive, Format::Simple, out);
     }
@@ -126,6 +88,7 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut impl Write) -> Result<()
     };
     // Check that the archive has the revision or time before any directory is created.
     plan(&archive, moment)?;
+    warn_of_skipped(&archive);
     let target = args.target.resolve()?;
     let place = target.data_dir.display().to_string();
     let member = NewMember::begin(target)?;
@@ -144,24 +107,11 @@ fn check_time(archive: &Source, time: Time) -> Result<Time, Failure> {
     if time > Time::now() {
         return Err(Failure::Unusable(format!("--to-time {time} lies in the future")));
     }
-    if let Some(end) = archive.catalogue().spans().last().map(|span| span.end().time)
+    if let Some(end) = archive.newest_span().map(|span| span.end().time)
         && end < time
         && plan(archive, catalogue::Target::Newest).is_ok()
     {
         complain(&format!("warning: the archive ends at {end}: restoring its newest state"));
     }
     Ok(time)
-}
-
-impl From<RestoreError> for Failure {
-    fn from(error: RestoreError) -> Failure {
-        match error {
-            RestoreError::File(Error::Damaged { .. })
-            | RestoreError::NotArchived(catalogue::NotArchived::Incomplete { .. })
-            | RestoreError::Storage(storage::Failure::Refused(_)) => Failure::damaged(error),
-            RestoreError::Store(fault) => fault.into(),
-            RestoreError::Storage(error) => error.into(),
-            other => Failure::unusable(other),
-        }
-    }
 }

@@ -1,11 +1,13 @@
-//! The arguments that name an archive, and how it is opened.
+//! The arguments that name an archive, how it is opened, and the exit codes of its errors.
 
 use std::path::{Path, PathBuf};
 
-use urd_formats::archive::Source;
+use urd_formats::archive::catalogue::NotArchived;
 use urd_formats::archive::restore::RestoreError;
+use urd_formats::archive::{Error, Source};
+use urd_store::storage;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, complain};
 
 // The archive to read, and its decryption key. A doc comment would become the help text of every command.
 #[derive(Debug, clap::Args)]
@@ -16,14 +18,37 @@ pub(crate) struct Location {
     /// A file with the private key (an age identity) that decrypts an encrypted archive
     #[arg(long, value_name = "FILE")]
     pub(crate) identity: Option<PathBuf>,
+    /// The timeline to read, as `urdutl archive list` names it [default: the newest descendant]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) timeline: Option<String>,
 }
 
 impl Location {
     pub(crate) fn open(&self) -> Result<Source, Failure> {
-        open(&self.archive, self.identity.as_deref())
+        Ok(open(&self.archive, self.identity.as_deref())?.with_timeline(self.timeline.clone()))
     }
 }
 
 pub(crate) fn open(archive: &Path, identity: Option<&Path>) -> Result<Source, Failure> {
     Ok(Source::open(archive, identity).map_err(RestoreError::File)?)
+}
+
+/// Warns of the timelines that the command leaves out.
+pub(crate) fn warn_of_skipped(archive: &Source) {
+    for skipped in archive.choice().map(|choice| choice.skipped).unwrap_or_default() {
+        complain(&format!("warning: {skipped}"));
+    }
+}
+
+impl From<RestoreError> for Failure {
+    fn from(error: RestoreError) -> Failure {
+        match error {
+            RestoreError::File(Error::Damaged { .. })
+            | RestoreError::NotArchived(NotArchived::Incomplete { .. })
+            | RestoreError::Storage(storage::Failure::Refused(_)) => Failure::damaged(error),
+            RestoreError::Store(fault) => fault.into(),
+            RestoreError::Storage(error) => error.into(),
+            other => Failure::unusable(other),
+        }
+    }
 }

@@ -23,7 +23,7 @@ use urd_formats::archive::{Source, Time};
 use urd_store::Version;
 use urd_wal::disk::plain::PlainDisk;
 
-use crate::archive_location::Location;
+use crate::archive_location::{Location, warn_of_skipped};
 use crate::failure::{Failure, complain};
 use crate::output::Format;
 
@@ -60,7 +60,11 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     let (window, archive) = (args.window()?, args.location.open()?);
-    let spans = archive.catalogue().spans();
+    let spans = match archive.choice() {
+        Err(NotArchived::Nothing) => Vec::new(),
+        choice => choice.map_err(Failure::unusable)?.spans(),
+    };
+    warn_of_skipped(&archive);
     if spans.is_empty() {
         return Err(Failure::Unusable(format!(
             "{}: {}",

@@ -15,7 +15,7 @@ use urd_store::Store;
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_wal::disk::plain::PlainDisk;
 
-use crate::archive_location::Location;
+use crate::archive_location::{Location, warn_of_skipped};
 use crate::archive_log::{create_scratch, unusable};
 use crate::failure::Failure;
 use crate::member::check_store;
@@ -58,8 +58,9 @@ fn endpoint(text: &str) -> Result<Url, String> {
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let (source, client) = (args.location.open()?, args.connect()?);
+    warn_of_skipped(&source);
     // Request the cluster's hash first, since the cluster may compact the archive's newest revision during the restore.
-    let newest = source.catalogue().spans().pop().map(|span| span.end().revision.0);
+    let newest = source.newest_span().map(|span| span.end().revision.0);
     let theirs =
         client.as_ref().zip(newest).map(|(client, revision)| request_hash(client, revision));
     let scratch = create_scratch().map_err(unusable)?;

@@ -9,6 +9,7 @@
 //! server ends when it reads a damaged page. This program must not, so it verifies all pages of a checkpoint before it reads one.
 
 mod archive;
+mod archive_list;
 mod archive_location;
 mod archive_log;
 mod archive_verify;

@@ -1,18 +1,12 @@
 //! The module `bucket` of a build without the feature `buckets`. It refuses all URLs and keys, so nothing else in it can run.
 
-mod settings;
-
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::{fmt, io};
 
-pub(super) use self::settings::Seen;
-pub use self::settings::Settings;
 use crate::archive::catalogue::{Catalogue, Piece};
-use crate::archive::file::{Error, Record};
+use crate::archive::file::Error;
 use crate::archive::input::Input;
-use crate::archive::queue::Needed;
-use crate::archive::status::Status;
+use crate::archive::uploader::Storage;
 
 const ABSENT: &str =
     "this binary has no support for buckets: build it without --no-default-features";
@@ -71,18 +65,6 @@ impl Listing {
     }
 }
 
-pub(super) struct Uploader(Address);
-
-impl Uploader {
-    pub(super) fn new(settings: Settings, _: Arc<Status>, _: Needed) -> Self {
-        match settings.address {}
-    }
-
-    pub(super) fn announce_needs(settings: &Settings, _: &Needed) {
-        match settings.address {}
-    }
-
-    pub(super) fn step(&mut self, _: &Seen, _: Vec<Record>, _: bool) -> bool {
-        match self.0 {}
-    }
+pub(super) fn storage(address: Address, _: Recipients) -> Box<dyn Storage> {
+    match address {}
 }

@@ -20,41 +20,28 @@ pub(super) const ENCRYPTED: &str = ".age";
 /// Objects are downloaded from the bucket in ranges of this size, one for each request.
 const BLOCK_BYTES: u64 = 8 << 20;
 
+/// The archive file that the object `name` holds. `None` for other objects.
+pub(super) fn piece_of(name: &str) -> Option<Piece> {
+    Piece::parse(name.strip_suffix(ENCRYPTED).unwrap_or(name))
+}
+
 pub(in crate::archive) struct Listing {
-    pub(super) client: Client,
+    client: Client,
     pub(in crate::archive) catalogue: Catalogue,
-    /// The size in bytes of each object of the archive, by name.
-    pub(super) sizes: BTreeMap<String, u64>,
+    /// The size in bytes of each object, by name.
+    sizes: BTreeMap<String, u64>,
 }
 
 impl Listing {
     pub(in crate::archive) fn of(address: &Address) -> Result<Self, Error> {
-        let (client, catalogue) = (Client::new(address)?, Catalogue::default());
-        let mut listing = Self { client, catalogue, sizes: BTreeMap::new() };
-        listing.update()?;
-        Ok(listing)
-    }
-
-    /// Adds the bucket's objects that sort after the last known name. Misses a base if a later log object was listed before it.
-    pub(super) fn update(&mut self) -> Result<(), Error> {
-        let after = self.sizes.last_key_value().map(|(name, _)| name.clone());
-        self.client
-            .list(after.as_deref())?
-            .into_iter()
-            .for_each(|(name, bytes)| self.add(name, bytes));
-        Ok(())
-    }
-
-    pub(super) fn add(&mut self, name: String, bytes: u64) {
-        if let Some(piece) = Piece::parse(name.trim_end_matches(ENCRYPTED))
-            && self.sizes.insert(name, bytes).is_none()
-        {
-            self.catalogue.add(piece);
-        }
+        let client = Client::new(address)?;
+        let sizes: BTreeMap<String, u64> = client.list(None)?.into_iter().collect();
+        let catalogue = sizes.keys().filter_map(|name| piece_of(name)).collect();
+        Ok(Self { client, catalogue, sizes })
     }
 
     /// The name and the size in bytes of the bucket's object that holds the archive file `piece`.
-    pub(super) fn object(&self, piece: &Piece) -> (String, u64) {
+    fn object(&self, piece: &Piece) -> (String, u64) {
         let encrypted = piece.name() + ENCRYPTED;
         let name = if self.sizes.contains_key(&encrypted) { encrypted } else { piece.name() };
         let bytes = self.sizes.get(&name).copied().unwrap_or(0);

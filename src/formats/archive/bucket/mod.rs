@@ -10,23 +10,17 @@
 //! | `client` | S3's requests. Its folder has the keys, the retries and the XML |
 //! | `listing` | the objects, and reading them |
 //! | `upload` | writes one object, in parts if it is long |
-//! | `backlog` | the entries that the bucket does not have yet |
-//! | `uploader` | decides what to upload, and removes old objects |
-//! | `settings` | the inputs of the uploader |
+//! | `storage` | the bucket as the uploader uses it |
 //! | `absent` | takes the place of this module in a build without the feature `buckets` |
 
 mod address;
-mod backlog;
 mod client;
 mod listing;
-mod settings;
+mod storage;
 mod upload;
-mod uploader;
 mod variables;
 
 pub use self::address::Address;
 pub(super) use self::listing::{Listing, PrivateKey, read_identities};
-pub(super) use self::settings::Seen;
-pub use self::settings::Settings;
+pub(super) use self::storage::storage;
 pub use self::upload::Recipients;
-pub(super) use self::uploader::Uploader;

@@ -46,6 +46,14 @@ impl Recipients {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
+
+    /// A checksum of the keys, whatever their order. It is 0 only without keys.
+    pub(super) fn checksum(&self) -> u32 {
+        let mut keys: Vec<String> = self.0.iter().map(|key| key.to_ascii_lowercase()).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        crc32fast::hash(keys.join(",").as_bytes()).max(u32::from(!self.is_empty()))
+    }
 }
 
 /// Buffer for the bytes of an object that are not uploaded yet. The encryptor, if any, writes into it.
@@ -130,21 +138,23 @@ impl Upload {
         Ok(())
     }
 
-    /// Sends the pending bytes and completes the upload. Returns the object's name and size.
-    pub(super) fn finish(mut self) -> Result<(String, u64), Error> {
+    /// Sends the pending bytes and completes the upload. Returns the object's size. May be called again after an error.
+    pub(super) fn finish(&mut self) -> Result<u64, Error> {
         self.encrypting.take().map(StreamWriter::finish).transpose().expect(IN_MEMORY);
         while self.send()? {}
         let rest = self.pending.0.borrow().len();
         if self.parts.is_none() {
             self.client.put(&self.name, &self.pending.0.borrow())?;
-            return Ok((self.name.clone(), rest as u64));
+            return Ok(rest as u64);
         }
-        self.send_part(rest)?;
+        if rest > 0 {
+            self.send_part(rest)?;
+        }
         self.parts
             .iter()
             .try_for_each(|(id, tags)| self.client.finish_parts((&self.name, id), tags))?;
         self.parts = None;
-        Ok((self.name.clone(), self.bytes))
+        Ok(self.bytes)
     }
 }
 

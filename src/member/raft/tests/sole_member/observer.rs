@@ -18,7 +18,14 @@ struct Recorder {
 }
 
 impl ApplyObserver for Recorder {
-    fn applied(&mut self, index: Index, _: Term, revision: Option<Revision>, batch: Bytes) {
+    fn applied(
+        &mut self,
+        index: Index,
+        _: Term,
+        revision: Option<Revision>,
+        _: &[u8],
+        batch: Bytes,
+    ) {
         Batch::decode(batch).unwrap();
         self.seen.borrow_mut().push((index.0, revision.map(|revision| revision.0)));
     }
@@ -71,7 +78,8 @@ fn an_archive_gets_all_entries_despite_a_crash() {
     drop(driver);
 
     let disk = disk.after_kill(1);
-    let (mut driver, seen, needed) = observed(&disk, 2, 10);
+    let (mut driver, seen, needed) = observed(&disk, 2, 1);
+    needed.set(10);
     let mut expected: Vec<_> = (10..saved).map(|index| (index, None)).collect();
     let revision = (saved - 1).cast_signed();
     // The last entry is the new leader's.

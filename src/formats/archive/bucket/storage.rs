@@ -1,0 +1,159 @@
+//! A bucket as the uploader's storage. A base has its own thread and connection, so that a slow part delays no log.
+
+use std::io;
+use std::path::Path;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::time::Duration;
+
+use super::address::Address;
+use super::client::Client;
+use super::listing::{ENCRYPTED, piece_of};
+use super::upload::{Recipients, Upload};
+use crate::archive::file::Error;
+use crate::archive::piece::Piece;
+use crate::archive::uploader::{Scope, Sent, Storage, Transfer};
+
+/// How long the uploader waits for a part before it looks for new entries again.
+const PART_WAIT: Duration = Duration::from_millis(50);
+/// How long a dropped transfer waits until its parts are removed, since the process may end next.
+const ABORT_WAIT: Duration = Duration::from_millis(500);
+
+struct Bucket {
+    address: Address,
+    recipients: Recipients,
+    /// Made for the first request, so that a failure is retried like others.
+    client: Option<Client>,
+}
+
+pub(in crate::archive) fn storage(address: Address, recipients: Recipients) -> Box<dyn Storage> {
+    Box::new(Bucket { address, recipients, client: None })
+}
+
+impl Bucket {
+    fn client(&mut self) -> Result<Client, Error> {
+        let client = match self.client.take() {
+            Some(client) => client,
+            None => Client::new(&self.address)?,
+        };
+        Ok(self.client.insert(client).clone())
+    }
+}
+
+impl Storage for Bucket {
+    fn is_shared(&self) -> bool {
+        true
+    }
+
+    fn keys(&self) -> u32 {
+        self.recipients.checksum()
+    }
+
+    fn list(&mut self, scope: Scope) -> Result<Vec<(Piece, u64)>, Error> {
+        let (prefix, bound) = scope.names();
+        let mut client = self.client()?;
+        client.address.prefix.push_str(&prefix);
+        let after = bound.strip_prefix(&prefix).filter(|rest| !rest.is_empty());
+        let parse = |(rest, bytes)| Some((piece_of(&format!("{prefix}{rest}"))?, bytes));
+        Ok(client.list(after)?.into_iter().filter_map(parse).collect())
+    }
+
+    fn put(&mut self, piece: &Piece, bytes: &[u8]) -> Result<u64, Error> {
+        let mut upload = Upload::begin(&self.client()?, &self.recipients, piece, 0);
+        upload.write(bytes);
+        upload.finish()
+    }
+
+    fn begin(&mut self, piece: &Piece, bytes: u64) -> Result<Box<dyn Transfer>, Error> {
+        let client = Client::new(&self.address)?;
+        let recipients = self.recipients.clone();
+        let piece = *piece;
+        let (parts, next_parts) = mpsc::channel::<Part>();
+        let (results, outcomes) = mpsc::channel();
+        let work = move || {
+            let mut upload = Upload::begin(&client, &recipients, &piece, bytes);
+            for part in next_parts {
+                // Sending fails only if the transfer was dropped, and then the loop ends.
+                results.send(send(&mut upload, &part)).ok();
+            }
+        };
+        let spawned = urd_base::thread::spawn("urd-base", work);
+        spawned.map_err(Error::io("start a thread for", &self.address.object(&piece.name())))?;
+        Ok(Box::new(Background { parts: Some(parts), outcomes, state: State::Idle }))
+    }
+
+    fn remove(&mut self, piece: &Piece) -> Result<(), Error> {
+        let name = piece.name() + if piece.keys == 0 { "" } else { ENCRYPTED };
+        match self.client()?.delete(&name) {
+            Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+}
+
+struct Part {
+    /// Empty if the upload has the bytes from an attempt that failed.
+    bytes: Vec<u8>,
+    is_last: bool,
+}
+
+fn send(upload: &mut Upload, part: &Part) -> Result<Sent, Error> {
+    upload.write(&part.bytes);
+    if part.is_last {
+        return upload.finish().map(Sent::Whole);
+    }
+    while upload.send()? {}
+    Ok(Sent::Part)
+}
+
+/// The uploader's side of a base that another thread uploads.
+struct Background {
+    /// `None` only while the transfer is dropped.
+    parts: Option<Sender<Part>>,
+    outcomes: Receiver<Result<Sent, Error>>,
+    state: State,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Idle,
+    Sending,
+    /// The thread has the current part, and has failed to send it.
+    Failed,
+}
+
+impl Transfer for Background {
+    fn send(&mut self, part: &[u8], is_last: bool) -> Result<Sent, Error> {
+        if self.state != State::Sending
+            && let Some(parts) = &self.parts
+        {
+            let bytes = if self.state == State::Idle { part.to_vec() } else { Vec::new() };
+            // If the thread has ended, the other channel reports that.
+            parts.send(Part { bytes, is_last }).ok();
+            self.state = State::Sending;
+        }
+        let outcome = match self.outcomes.recv_timeout(PART_WAIT) {
+            Ok(outcome) => outcome,
+            Err(RecvTimeoutError::Timeout) => return Ok(Sent::Waiting),
+            Err(RecvTimeoutError::Disconnected) => {
+                let ended = io::Error::new(io::ErrorKind::NotFound, "its thread has ended");
+                Err(Error::io("upload", Path::new("a base"))(ended))
+            }
+        };
+        self.state = if outcome.is_ok() { State::Idle } else { State::Failed };
+        outcome
+    }
+
+    fn can_repeat(&self) -> bool {
+        true
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        self.parts = None;
+        if self.state != State::Sending {
+            // The channel closes when the thread has dropped its upload.
+            self.outcomes.recv_timeout(ABORT_WAIT).ok();
+        }
+    }
+}

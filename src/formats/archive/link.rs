@@ -1,0 +1,59 @@
+//! The link of an entry: a number that shows whether two members have the same log up to that entry.
+//!
+//! Two copies of a data directory have the same timeline, and use the same indexes and terms for different entries. But each
+//! proposal has an id with a random number of the process that made it, and that process belongs to one copy. So members that have
+//! the same proposal at an index have the same log up to there. The link is a hash of that id and of the entry. An entry without
+//! a proposal, such as a leader's first one, has a hash of the link before it instead.
+//!
+//! A copy of a running process, as in a snapshot of a VM's memory, repeats the ids. Then only the entry's bytes differ.
+
+use std::fmt;
+
+use urd_base::ids::{Index, Term};
+use urd_base::random::SplitMix64;
+
+/// The bit of a link that was made up, or follows from one that was.
+const MADE_UP: u64 = 1;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Link(pub u64);
+
+impl Link {
+    /// A random link, for a base whose last entry the member no longer has in its log.
+    pub(super) fn made_up(random: u64) -> Self {
+        Self(random | MADE_UP)
+    }
+
+    /// The link of an entry that has a proposal. `proposal` is the result of [`hash_proposal`].
+    pub(super) fn of_proposal(proposal: u64, index: Index, term: Term, batch: &[u8]) -> Self {
+        Self(hash([proposal, index.0, term.0, crc32fast::hash(batch).into()]) & !MADE_UP)
+    }
+
+    /// The link of the next entry, which has no proposal.
+    pub(super) fn next(self, index: Index, term: Term, batch: &[u8]) -> Self {
+        Self(Self::of_proposal(self.0, index, term, batch).0 | (self.0 & MADE_UP))
+    }
+
+    /// Whether two links for one index prove that the logs differ.
+    pub(super) fn contradicts(self, other: Self) -> bool {
+        self != other && (self.0 | other.0) & MADE_UP == 0
+    }
+}
+
+/// Writes 16 hexadecimal digits.
+impl fmt::Display for Link {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// Hashes the encoded id of a proposal. `None` for an entry without one.
+pub(super) fn hash_proposal(id: &[u8]) -> Option<u64> {
+    let (words, _) = id.as_chunks();
+    (!words.is_empty()).then(|| hash(words.iter().copied().map(u64::from_le_bytes)))
+}
+
+/// The result is in the names of files, so it must stay the same in all releases.
+pub(super) fn hash(words: impl IntoIterator<Item = u64>) -> u64 {
+    words.into_iter().fold(0, |state, word| SplitMix64::new(state ^ word).draw())
+}

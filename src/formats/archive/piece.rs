@@ -1,0 +1,271 @@
+//! The names of an archive's files. Every decision about an archive follows from them, so a listing needs no private key.
+//!
+//! ```text
+//! log     SERIES-END-first-KEYS-STANDING-before.log
+//! base    SERIES-END-first-KEYS-STANDING-parent-branch-follows-since.base
+//! SERIES  origin-timeline-number                     hexadecimal
+//! END     index-revision-time-term-link              after the last entry
+//! ```
+//!
+//! The fields of [`Piece`] explain each part. Releases up to 0.2.0 wrote *numbered* names, which are still read:
+//!
+//! ```text
+//! 0001-000000012346-000000012399-000000005054-20260301T120010.000Z.log
+//! number   first        index       revision     time
+//! ```
+//!
+//! A file gets its name once it is complete and durable.
+
+use std::fmt;
+use std::str::Split;
+
+use urd_base::history::{History, Origin, Timeline};
+use urd_base::ids::{Index, Revision, Term};
+use urd_base::limits::NUMBER_MAX;
+
+use super::link::Link;
+use super::time::Time;
+
+const BASE: &str = "base";
+const LOG: &str = "log";
+
+/// The timeline of data that have no history, because an earlier release or etcd has formed their cluster.
+pub const UNNAMED: Timeline = Timeline(1);
+
+/// The kind of an archive file: a log of entries, or a base (a snapshot).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    #[default]
+    Log,
+    /// A snapshot of the whole store after a raft entry.
+    Base,
+}
+
+/// A point in the store's history: just after the raft entry `index` was applied.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Moment {
+    pub index: Index,
+    pub revision: Revision,
+    /// When the member that wrote the archive applied the raft entry `index`.
+    pub time: Time,
+}
+
+/// Names a series: files of one timeline, each added by a member that had applied the entries of the files before it.
+///
+/// A timeline has several series if a member could not prove that, for example after a rollback to a copy of its directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SeriesId {
+    pub origin: Origin,
+    pub timeline: Timeline,
+    /// A random number. It is 0 only in [`SeriesId::NUMBERED`].
+    pub number: u32,
+}
+
+impl SeriesId {
+    /// All files with numbered names.
+    pub const NUMBERED: Self = Self { origin: Origin(0), timeline: Timeline(0), number: 0 };
+
+    /// The series `number` of data with this history.
+    pub fn of(history: Option<&History>, number: u32) -> Self {
+        match history {
+            Some(History { origin, timeline, .. }) if *timeline != Timeline::PENDING => {
+                Self { origin: *origin, timeline: *timeline, number }
+            }
+            _ => Self { origin: Origin(0), timeline: UNNAMED, number },
+        }
+    }
+
+    pub fn has_timeline_of(self, other: Self) -> bool {
+        self.origin == other.origin && self.timeline == other.timeline
+    }
+
+    /// The beginning of the names of its files.
+    pub fn prefix(self) -> String {
+        format!("{}-{}-{:08x}-", self.origin, self.timeline, self.number)
+    }
+
+    /// A text that sorts before the names of its files that end at `index` or later, and after the names of its other files.
+    pub fn bound(self, index: Index) -> String {
+        format!("{}{:012}", self.prefix(), index.0)
+    }
+}
+
+impl Default for SeriesId {
+    fn default() -> Self {
+        Self::NUMBERED
+    }
+}
+
+/// Writes the name by which a user chooses the series.
+impl fmt::Display for SeriesId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == Self::NUMBERED {
+            return f.write_str("earlier");
+        }
+        write!(f, "{}-{:08x}", self.timeline, self.number)
+    }
+}
+
+/// How much speaks for a series as the default of a restore. Only the series with the highest standing are candidates.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Standing {
+    /// The cluster has no data of clients.
+    Empty,
+    /// The cluster has brought its data into an archive with other data, and no client has written since.
+    Unused,
+    /// Clients have written, or the series carries on the data that the archive had.
+    #[default]
+    Used,
+}
+
+impl Standing {
+    const ALL: [Self; 3] = [Self::Empty, Self::Unused, Self::Used];
+
+    fn letter(self) -> &'static str {
+        match self {
+            Self::Empty => "e",
+            Self::Unused => "n",
+            Self::Used => "u",
+        }
+    }
+}
+
+/// Where a series comes from. Each of its bases repeats it, because older files expire.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Descent {
+    /// The timeline that the series' timeline has left.
+    pub parent: Option<Timeline>,
+    /// The parent's last entry that the series' timeline has too.
+    pub branch: Index,
+    /// The number of another series whose last entry the first member of this series had applied, or 0.
+    pub follows: u32,
+    /// When the series began.
+    pub since: Time,
+}
+
+/// A file of an archive, as its name describes it. A numbered name has only `number`, `kind`, `first` and `end`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Piece {
+    pub series: SeriesId,
+    /// In a numbered name, the file's branch of history, from 1. Otherwise 0.
+    pub number: u64,
+    pub kind: Kind,
+    /// Index of a log's first entry. For a base after a gap, the first entry that is missing; for other bases, `end.index`.
+    pub first: Index,
+    /// Index, revision and time of the file's last entry.
+    pub end: Moment,
+    /// The term of the last entry.
+    pub term: Term,
+    /// The link of the last entry.
+    pub link: Link,
+    /// For a log, the link of the file that it continues.
+    pub before: Link,
+    /// A checksum of the public keys for which the file is encrypted, or 0 if it is not encrypted.
+    pub keys: u32,
+    pub standing: Standing,
+    /// Only a base has one.
+    pub descent: Descent,
+}
+
+impl Piece {
+    pub fn is_numbered(&self) -> bool {
+        self.series == SeriesId::NUMBERED
+    }
+
+    pub fn name(&self) -> String {
+        let Self { series, number, first, term, link, before, keys, .. } = self;
+        let index = self.end.index;
+        let revision = self.end.revision.0;
+        let time = self.end.time.compact();
+        if self.is_numbered() {
+            let kind = if self.kind == Kind::Base { BASE } else { LOG };
+            return format!(
+                "{number:04}-{:012}-{:012}-{revision:012}-{time}.{kind}",
+                first.0, index.0
+            );
+        }
+        let standing = self.standing.letter();
+        let bound = series.bound(index);
+        let common = format!("{bound}-{revision}-{time}-{term}-{link}-{first}-{keys:x}-{standing}");
+        match self.kind {
+            Kind::Log => format!("{common}-{before}.{LOG}"),
+            Kind::Base => {
+                let Descent { parent, branch, follows, since } = self.descent;
+                let parent = parent.map_or(0, |parent| parent.0);
+                format!("{common}-{parent:x}-{branch}-{follows:x}-{}.{BASE}", since.compact())
+            }
+        }
+    }
+
+    /// Parses a file name. `None` if it is not one of an archive.
+    pub fn parse(name: &str) -> Option<Self> {
+        let (stem, kind) = name.rsplit_once('.')?;
+        let kind = match kind {
+            BASE => Kind::Base,
+            LOG => Kind::Log,
+            _ => return None,
+        };
+        let fields = || Fields(stem.split('-'));
+        let piece = fields().numbered(kind).or_else(|| fields().linked(kind))?;
+        // A file is opened by the name that its piece prints, so no other spelling counts.
+        (piece.first <= piece.end.index && piece.name() == name).then_some(piece)
+    }
+}
+
+/// The parts of a name that are not read yet.
+struct Fields<'a>(Split<'a, char>);
+
+impl Fields<'_> {
+    fn decimal(&mut self) -> Option<u64> {
+        self.0.next()?.parse().ok().filter(|number| *number <= NUMBER_MAX)
+    }
+
+    fn hexadecimal(&mut self) -> Option<u64> {
+        u64::from_str_radix(self.0.next()?, 16).ok()
+    }
+
+    fn short(&mut self) -> Option<u32> {
+        self.hexadecimal()?.try_into().ok()
+    }
+
+    fn time(&mut self) -> Option<Time> {
+        Time::parse_compact(self.0.next()?)
+    }
+
+    fn moment(&mut self) -> Option<Moment> {
+        let index = Index(self.decimal()?);
+        let revision = Revision(self.decimal()?.cast_signed());
+        Some(Moment { index, revision, time: self.time()? })
+    }
+
+    fn numbered(mut self, kind: Kind) -> Option<Piece> {
+        let number = self.decimal()?;
+        let first = Index(self.decimal()?);
+        let end = self.moment()?;
+        let is_range = kind == Kind::Log || first == end.index;
+        is_range.then_some(Piece { number, kind, first, end, ..Piece::default() })
+    }
+
+    fn linked(mut self, kind: Kind) -> Option<Piece> {
+        let origin = Origin(self.hexadecimal()?);
+        let timeline = Timeline::unless_zero(self.hexadecimal()?)?;
+        let series = SeriesId { origin, timeline, number: self.short()? };
+        let mut piece = Piece { series, kind, end: self.moment()?, ..Piece::default() };
+        piece.term = Term(self.decimal()?);
+        piece.link = Link(self.hexadecimal()?);
+        piece.first = Index(self.decimal()?);
+        piece.keys = self.short()?;
+        let letter = self.0.next()?;
+        piece.standing = Standing::ALL.into_iter().find(|it| it.letter() == letter)?;
+        match kind {
+            Kind::Log => piece.before = Link(self.hexadecimal()?),
+            Kind::Base => {
+                piece.descent.parent = Timeline::unless_zero(self.hexadecimal()?);
+                piece.descent.branch = Index(self.decimal()?);
+                piece.descent.follows = self.short()?;
+                piece.descent.since = self.time()?;
+            }
+        }
+        (series.number != 0).then_some(piece)
+    }
+}

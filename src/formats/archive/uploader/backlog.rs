@@ -1,0 +1,125 @@
+//! The newest applied entries and their links, in memory. Every member keeps the entries that the archive lacks, so any of them
+//! can go on uploading.
+
+use std::collections::VecDeque;
+
+use urd_base::ids::Index;
+
+use super::inputs::{Applied, Sizes};
+use crate::archive::file::Record;
+use crate::archive::link::Link;
+
+/// Estimated memory overhead of an entry, in addition to its payload.
+const ENTRY_BYTES: usize = 128;
+
+/// Invariant: the indexes rise in both queues. They skip entries that a full queue has dropped, or that came in a snapshot.
+pub(super) struct Backlog {
+    sizes: Sizes,
+    records: VecDeque<Record>,
+    links: VecDeque<(Index, Link)>,
+    pub(super) bytes: usize,
+}
+
+impl Backlog {
+    pub(super) fn new(sizes: Sizes) -> Self {
+        Self { sizes, records: VecDeque::new(), links: VecDeque::new(), bytes: 0 }
+    }
+
+    pub(super) fn push(&mut self, Applied { record, proposal }: Applied) {
+        let index = record.moment.index;
+        let newest_record = self.records.back().map(|last| last.moment.index);
+        let newest_link = self.links.back().copied();
+        if newest_record.max(newest_link.map(|(at, _)| at)) >= Some(index) {
+            return;
+        }
+        let link = match (proposal, newest_link) {
+            (Some(id), _) => Some(Link::of_proposal(id, index, record.term, &record.batch)),
+            (None, Some((at, before))) if at.next() == index => {
+                Some(before.next(index, record.term, &record.batch))
+            }
+            (None, _) => None,
+        };
+        self.links.extend(link.map(|link| (index, link)));
+        self.bytes += record.batch.len() + ENTRY_BYTES;
+        self.records.push_back(record);
+        while self.bytes > self.sizes.backlog_bytes {
+            self.pop();
+        }
+    }
+
+    fn pop(&mut self) {
+        self.bytes -= self.records.pop_front().map_or(0, |it| it.batch.len() + ENTRY_BYTES);
+        while self.links.len() > self.records.len() + self.sizes.links {
+            self.links.pop_front();
+        }
+    }
+
+    /// Drops the entries up to `index`.
+    pub(super) fn drop_until(&mut self, index: Index) {
+        while self.records.front().is_some_and(|first| first.moment.index <= index) {
+            self.pop();
+        }
+    }
+
+    /// The entries from `index` on, up to the first one that is missing.
+    pub(super) fn starting_at(&self, index: Index) -> impl Iterator<Item = &Record> {
+        let place = self.records.partition_point(|record| record.moment.index < index);
+        let expected = self.records.range(place..).zip(index.0..);
+        expected.take_while(|(record, at)| record.moment.index.0 == *at).map(|(record, _)| record)
+    }
+
+    pub(super) fn link(&self, index: Index) -> Option<Link> {
+        let place = self.links.binary_search_by_key(&index, |(at, _)| *at).ok()?;
+        self.links.get(place).map(|(_, link)| *link)
+    }
+
+    /// Takes `link` for the entry `index` unless that has one, and derives the missing links of the entries after it.
+    pub(super) fn assume(&mut self, mut index: Index, mut link: Link) {
+        while let Err(place) = self.links.binary_search_by_key(&index, |(at, _)| *at) {
+            self.links.insert(place, (index, link));
+            index = index.next();
+            let Some(record) = self.starting_at(index).next() else { return };
+            link = link.next(index, record.term, &record.batch);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use urd_base::ids::Term;
+
+    use super::*;
+    use crate::archive::piece::Moment;
+
+    fn entry(index: u64, proposal: &[u8]) -> Applied {
+        let moment = Moment { index: Index(index), ..Moment::default() };
+        Applied::new(moment, Term(1), proposal, vec![0; 72].into())
+    }
+
+    #[test]
+    fn it_has_runs_of_entries_within_its_limit() {
+        let mut backlog = Backlog::new(Sizes { backlog_bytes: 1000, ..Sizes::default() });
+        for index in [2, 3, 4, 6, 7, 8] {
+            backlog.push(entry(index, &[]));
+        }
+        let run = |backlog: &Backlog, index| backlog.starting_at(Index(index)).count();
+        assert_eq!([2, 3, 5, 6].map(|index| run(&backlog, index)), [0, 2, 0, 3]);
+        backlog.drop_until(Index(6));
+        assert_eq!(backlog.bytes, 400);
+    }
+
+    #[test]
+    fn an_entry_without_a_proposal_has_a_link_only_after_another_link() {
+        let mut early = Backlog::new(Sizes::default());
+        let mut late = Backlog::new(Sizes::default());
+        early.push(entry(2, &[7; 24]));
+        for backlog in [&mut early, &mut late] {
+            backlog.push(entry(3, &[]));
+            backlog.push(entry(4, &[8; 24]));
+        }
+        assert_eq!(late.link(Index(3)), None);
+        assert_eq!(late.link(Index(4)), early.link(Index(4)));
+        late.assume(Index(2), early.link(Index(2)).unwrap());
+        assert_eq!(late.link(Index(3)), early.link(Index(3)));
+    }
+}

@@ -1,0 +1,117 @@
+//! Decides which files have this member's own entries, and so where its uploads may continue.
+
+use urd_store::View;
+
+use super::backlog::Backlog;
+use crate::archive::catalogue::Catalogue;
+use crate::archive::piece::{Piece, SeriesId};
+use crate::archive::series::{Series, Span};
+
+/// What a member knows about the last entry of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    /// The member has applied that entry.
+    Own,
+    /// The member has not reached that entry, and may still get it.
+    Ahead,
+    /// The member has another entry, or cannot know.
+    Unproven,
+}
+
+/// Where the uploads of a member continue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    /// After the last entry of this file.
+    After(Piece),
+    /// The archive is ahead of the member. Either the member lags, or its directory is an older copy.
+    Behind,
+    /// In a new series.
+    Nowhere,
+}
+
+/// A member's evidence about its own log.
+pub(super) struct Evidence<'a> {
+    pub(super) view: &'a View,
+    pub(super) backlog: &'a Backlog,
+    /// The newest file that has been proven to be the member's own. The backlog may have forgotten its link.
+    pub(super) proven: Option<&'a Piece>,
+}
+
+impl Evidence<'_> {
+    fn judge(&self, piece: &Piece) -> Verdict {
+        let is_proven = self.proven.is_some_and(|proven| proven.link == piece.link);
+        match self.backlog.link(piece.end.index) {
+            _ if piece.is_numbered() => Verdict::Unproven,
+            Some(link) if link == piece.link => Verdict::Own,
+            Some(link) if link.contradicts(piece.link) => Verdict::Unproven,
+            _ if is_proven => Verdict::Own,
+            // Terms never fall in a log, so a later entry of an earlier term is one of another log.
+            _ if piece.end.index > self.view.applied() && piece.term >= self.view.term() => {
+                Verdict::Ahead
+            }
+            _ => Verdict::Unproven,
+        }
+    }
+
+    pub(super) fn is_own(&self, piece: &Piece) -> bool {
+        self.judge(piece) == Verdict::Own
+    }
+
+    /// The series of the member's timeline, in the order in which they began.
+    pub(super) fn related<'a>(&self, catalogue: &'a Catalogue) -> Vec<&'a Series> {
+        let own = SeriesId::of(self.view.members().history(), 0);
+        let mut all = catalogue.series();
+        all.retain(|series| series.id().has_timeline_of(own));
+        all
+    }
+
+    /// The member's newest own file in its timeline.
+    pub(super) fn newest_own(&self, catalogue: &Catalogue) -> Option<Piece> {
+        let newest = |series: &Series| series.pieces().iter().rfind(|it| self.is_own(it)).copied();
+        self.related(catalogue).into_iter().filter_map(newest).max_by_key(|piece| piece.end.index)
+    }
+
+    /// Only the end of a series is continued. If the series has gone past the member's own file, another copy of the data uses it.
+    pub(super) fn place_in(&self, series: &Series) -> Place {
+        let end = series.newest().end.index;
+        let mut ends = series.pieces().iter().rev().take_while(|piece| piece.end.index == end);
+        match ends.find(|piece| self.is_own(piece)) {
+            Some(own) => Place::After(*own),
+            None if self.judge(series.newest()) == Verdict::Ahead => Place::Behind,
+            None => Place::Nowhere,
+        }
+    }
+
+    /// The best place among the series of the member's timeline.
+    pub(super) fn place(&self, catalogue: &Catalogue) -> Place {
+        let places = self.related(catalogue).into_iter().map(|series| self.place_in(series));
+        let rank = |place: &Place| match place {
+            Place::After(piece) => (Some(piece.end.index), true),
+            Place::Behind => (None, true),
+            Place::Nowhere => (None, false),
+        };
+        places.max_by_key(rank).unwrap_or(Place::Nowhere)
+    }
+
+    /// The place while `base` is being uploaded. Its series may have no file yet.
+    pub(super) fn place_with(&self, catalogue: &Catalogue, base: &Piece) -> Place {
+        if !base.series.has_timeline_of(SeriesId::of(self.view.members().history(), 0)) {
+            return Place::Nowhere;
+        }
+        match catalogue.get(base.series).map(|series| self.place_in(series)) {
+            None => Place::After(*base),
+            Some(Place::After(piece)) if piece.end.index < base.end.index => Place::After(*base),
+            Some(place) => place,
+        }
+    }
+
+    /// The member's newest own file in `series` that one private key restores.
+    pub(super) fn restorable(&self, series: &Series) -> Option<Piece> {
+        let from_base = |span: &Span, base: &Piece| {
+            let logs = span.logs_after(base).iter().take_while(|log| log.keys == base.keys);
+            [base].into_iter().chain(logs).filter(|piece| self.is_own(piece)).last().copied()
+        };
+        let in_span = |span: &Span| span.bases.iter().rev().find_map(|base| from_base(span, base));
+        series.spans().iter().filter_map(in_span).max_by_key(|piece| piece.end.index)
+    }
+}

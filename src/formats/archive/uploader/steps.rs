@@ -1,0 +1,411 @@
+//! A step of the uploader: list, find the place to continue, upload, report, and remove old files.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use urd_base::ids::Index;
+use urd_base::limits::ARCHIVE_RETRY_MIN;
+use urd_base::random::SplitMix64;
+use urd_store::View;
+
+use super::backlog::Backlog;
+use super::base::Base;
+use super::expiry::{Removals, expired};
+use super::inputs::{Applied, Role, Seen, Settings};
+use super::inventory::Inventory;
+use super::ownership::{Evidence, Place};
+use super::schedule::{Schedule, Work};
+use super::standing::Writes;
+use super::storage::{Scope, Storage};
+use crate::archive::choice::is_default;
+use crate::archive::file::Error;
+use crate::archive::piece::{Piece, SeriesId, UNNAMED};
+use crate::archive::status::Status;
+
+/// The most expired files that one step removes.
+const REMOVALS_MAX: usize = 32;
+/// Entries before the recorded progress that a start asks for. Their links show which of the last files are repeated uploads.
+const EARLIER_ENTRIES: u64 = 1000;
+
+pub struct Uploader {
+    pub(super) settings: Settings,
+    pub(super) storage: Box<dyn Storage>,
+    pub(super) status: Arc<Status>,
+    pub(super) backlog: Backlog,
+    pub(super) inventory: Inventory,
+    /// The newest file in the archive that has been proven to be this member's own.
+    pub(super) proven: Option<Piece>,
+    /// The file that the metrics name.
+    restorable: Option<Piece>,
+    pub(super) base: Option<Base>,
+    pub(super) writes: Writes,
+    pub(super) random: SplitMix64,
+    schedule: Schedule,
+    removals: Removals,
+    memory: Memory,
+}
+
+/// What earlier steps have seen.
+#[derive(Default)]
+struct Memory {
+    /// `None` before the first step with data.
+    role: Option<Role>,
+    has_ended: bool,
+    /// Since when the member has led while the archive was ahead of it.
+    behind_since: Option<Duration>,
+    /// Listings in a row that had no new file, although the archive lacked entries.
+    idle_listings: u32,
+}
+
+impl Uploader {
+    pub fn new(settings: Settings, storage: Box<dyn Storage>, status: Arc<Status>) -> Self {
+        Self {
+            backlog: Backlog::new(settings.sizes),
+            random: SplitMix64::new(settings.seed),
+            settings,
+            storage,
+            status,
+            inventory: Inventory::default(),
+            proven: None,
+            restorable: None,
+            base: None,
+            writes: Writes::default(),
+            schedule: Schedule::default(),
+            removals: Removals::default(),
+            memory: Memory::default(),
+        }
+    }
+
+    /// The first entry that a start should pass to the uploader, as far as the member's log has it.
+    pub fn needed_at_start(progress: Option<&Piece>) -> Index {
+        Index(progress.map_or(0, |it| it.end.index.0).saturating_sub(EARLIER_ENTRIES).max(1))
+    }
+
+    /// The newest file that is known to be this member's own. Keep it for the [next start](Settings::progress), and keep the
+    /// member's log from its last entry on.
+    pub fn progress(&self) -> Option<&Piece> {
+        self.proven.as_ref()
+    }
+
+    /// The newest file of this member's own that can be restored. The metrics show its revision.
+    pub fn restorable(&self) -> Option<&Piece> {
+        self.restorable.as_ref()
+    }
+
+    /// Takes the newly applied `entries`, and does what is due. True while a base is partly uploaded: call again soon.
+    pub fn step(&mut self, seen: &Seen, entries: Vec<Applied>) -> bool {
+        self.writes.record_term(seen);
+        for entry in entries {
+            self.writes.record(&entry.record);
+            self.backlog.push(entry);
+        }
+        if seen.view.applied() == Index(0) {
+            self.status.compare(Index(0), seen.time);
+            return false;
+        }
+        self.record_changes(seen);
+        let work = self.schedule.due(seen.now, self.is_urgent(seen));
+        if work.is_some() || (self.base.is_some() && !self.schedule.is_paused(seen.now)) {
+            let done = work.map_or(Ok(()), |work| self.synchronize(seen, work));
+            let done = done.and_then(|()| self.advance_base(seen));
+            self.record_outcome(done, seen.now);
+        }
+        if !seen.is_ending {
+            self.remove_expired();
+        }
+        self.status.compare(seen.view.applied(), seen.time);
+        self.base.is_some() && !self.schedule.is_paused(seen.now)
+    }
+
+    /// Ends the uploads of a member that stops. `seen` is that of the last step.
+    pub fn close(mut self, seen: &Seen) {
+        let is_complete = self.restorable.is_some_and(|it| it.end.index >= seen.view.applied());
+        let has_entries = seen.view.applied() > Index(0);
+        if !is_complete && has_entries && (self.uploads(seen.role) || self.proven.is_some()) {
+            let revision = self.restorable.map_or(0, |it| it.end.revision.0);
+            tracing::warn!(revision, "the last entries are not archived");
+        }
+        if let Some(newest) = &self.restorable {
+            self.storage.close(newest);
+        }
+    }
+
+    fn uploads(&self, role: Role) -> bool {
+        role == Role::Leader || !self.storage.is_shared()
+    }
+
+    fn is_restorable(&self, piece: &Piece) -> bool {
+        self.restorable.is_some_and(|it| it.series == piece.series && it.link == piece.link)
+    }
+
+    pub(super) fn evidence<'a>(&'a self, view: &'a View) -> Evidence<'a> {
+        Evidence { view, backlog: &self.backlog, proven: self.proven.as_ref() }
+    }
+
+    /// Whether this member has archived to the numbered files. Data that got their history before their first entry have not.
+    pub(super) fn follows_numbered(&self, view: &View) -> bool {
+        let members = view.members();
+        let is_late = members.log().is_none_or(|log| log.is_late)
+            && members.history().is_none_or(|history| history.parent().is_none());
+        is_late && self.settings.progress.is_some_and(|progress| progress.is_numbered())
+    }
+
+    /// Reacts to the first data, to a new role, and to the stop.
+    fn record_changes(&mut self, seen: &Seen) {
+        let former = self.memory.role.replace(seen.role);
+        if former.is_none() {
+            self.resume(&seen.view);
+        }
+        if former != Some(seen.role) {
+            self.memory.behind_since = None;
+            self.schedule.upload_by(seen.now);
+        }
+        if former.is_some_and(|former| self.uploads(former) != self.uploads(seen.role)) {
+            self.base = None;
+            self.removals.clear();
+            // A stop has no time to list all files.
+            if seen.role == Role::Leader && !seen.is_ending {
+                self.schedule.survey_now();
+            }
+        }
+        if seen.is_ending && !self.memory.has_ended {
+            self.memory.has_ended = true;
+            self.schedule.upload_now();
+        }
+    }
+
+    /// Trusts the recorded progress, unless the data beside it have been replaced by others.
+    fn resume(&mut self, view: &View) {
+        let Some(progress) = self.settings.progress else { return };
+        let own = SeriesId::of(view.members().history(), 0);
+        let has_timeline = progress.series.has_timeline_of(own)
+            || (progress.series.timeline == UNNAMED
+                && view.members().log().is_some_and(|it| it.is_late));
+        let is_applied = progress.end.index <= view.applied() && progress.term <= view.term();
+        let link = self.backlog.link(progress.end.index);
+        if has_timeline && is_applied && !link.is_some_and(|link| link.contradicts(progress.link)) {
+            self.backlog.assume(progress.end.index, progress.link);
+            self.proven = Some(progress);
+        }
+    }
+
+    /// Whether so many entries wait that the interval is cut short. A follower can only list the archive, once a second.
+    fn is_urgent(&self, seen: &Seen) -> bool {
+        let log_bytes = self.settings.sizes.log_bytes;
+        let next = self.proven.map(|proven| proven.end.index.next());
+        let can_go_on = next.is_some_and(|next| self.backlog.starting_at(next).next().is_some());
+        if self.uploads(seen.role) && self.memory.behind_since.is_none() && can_go_on {
+            return self.backlog.bytes >= log_bytes;
+        }
+        self.backlog.bytes >= 2 * log_bytes && self.schedule.has_rested(seen.now)
+    }
+
+    fn record_outcome(&mut self, done: Result<(), Error>, now: Duration) {
+        let Err(error) = done else {
+            let is_proof = self.base.as_ref().is_none_or(|base| !base.is_failing());
+            if is_proof && self.status.is_failing.swap(false, Relaxed) {
+                tracing::info!("the archive works again");
+            }
+            return;
+        };
+        self.schedule.record_error(&self.settings, now);
+        self.removals.clear();
+        self.base.take_if(|base| base.is_lost(now));
+        if !self.status.is_failing.swap(true, Relaxed) {
+            tracing::warn!(
+                "cannot archive: {error}; this member still serves requests, and tries again"
+            );
+        }
+    }
+
+    fn synchronize(&mut self, seen: &Seen, work: Work) -> Result<(), Error> {
+        self.schedule.record(work, &self.settings, seen.now);
+        let place = self.list(seen, work)?;
+        let uploaded = self.upload(seen, place, work);
+        self.report(seen);
+        uploaded?;
+        if work.checks && self.uploads(seen.role) {
+            self.plan_removals(seen);
+        }
+        Ok(())
+    }
+
+    /// Lists as much of the archive as `work` needs, and finds the place to continue.
+    fn list(&mut self, seen: &Seen, work: Work) -> Result<Place, Error> {
+        let scope = self.scope(work);
+        if let Some(scope) = scope {
+            self.inventory.list(&mut *self.storage, scope)?;
+        }
+        let former = self.proven;
+        let mut place = self.locate(&seen.view);
+        if place == Place::Nowhere && scope != Some(Scope::All) {
+            self.inventory.list(&mut *self.storage, Scope::All)?;
+            place = self.locate(&seen.view);
+        }
+        let is_idle = self.proven == former
+            && !self.uploads(seen.role)
+            && former.is_some_and(|former| former.end.index < seen.view.applied());
+        self.memory.idle_listings = if is_idle { self.memory.idle_listings + 1 } else { 0 };
+        Ok(place)
+    }
+
+    /// The files to list. `None` if no other member can have added any.
+    fn scope(&self, work: Work) -> Option<Scope> {
+        // A follower that sees no new files looks for them in other series.
+        let is_searching = self.memory.idle_listings % 4 == 3;
+        let Some(proven) = self.proven else { return Some(Scope::All) };
+        if work.surveys || is_searching {
+            return Some(Scope::All);
+        }
+        if !work.checks {
+            return self
+                .storage
+                .is_shared()
+                .then_some(Scope::From(proven.series, proven.end.index));
+        }
+        match self.inventory.files_of(&proven) {
+            Some((base, _)) if self.is_restorable(&proven) => {
+                Some(Scope::From(proven.series, base.end.index))
+            }
+            _ => Some(Scope::All),
+        }
+    }
+
+    fn locate(&mut self, view: &View) -> Place {
+        let catalogue = &self.inventory.catalogue;
+        let evidence = self.evidence(view);
+        let with_base = self.base.as_ref().map(|base| evidence.place_with(catalogue, &base.piece));
+        let place = match with_base {
+            None | Some(Place::Nowhere) => evidence.place(catalogue),
+            Some(place) => place,
+        };
+        let proven = match place {
+            Place::After(piece) if self.base.as_ref().is_none_or(|it| it.piece != piece) => {
+                Some(piece)
+            }
+            _ => evidence.newest_own(catalogue),
+        };
+        if with_base == Some(Place::Nowhere) {
+            self.base = None;
+        }
+        if let Some(proven) = proven {
+            self.record_own(proven);
+        }
+        place
+    }
+
+    /// Records that the archive has the member's entries up to the end of `piece`.
+    pub(super) fn record_own(&mut self, piece: Piece) {
+        self.backlog.assume(piece.end.index, piece.link);
+        self.backlog.drop_until(piece.end.index);
+        self.proven = Some(piece);
+    }
+
+    fn upload(&mut self, seen: &Seen, place: Place, work: Work) -> Result<(), Error> {
+        let behind_since = self.memory.behind_since.take();
+        match place {
+            Place::After(piece) if self.uploads(seen.role) => {
+                self.continue_series(seen, piece, work.uploads)
+            }
+            // A follower that stops uploads too: it may be the former leader, and the new one may be stopping as well.
+            Place::After(piece) if seen.is_ending => self.upload_logs(seen, piece).map(drop),
+            Place::Nowhere if self.uploads(seen.role) && seen.role != Role::Unsettled => {
+                self.begin_series(seen)
+            }
+            Place::Behind if seen.role == Role::Leader => {
+                // A leader has all entries. Either it has lost its leadership and learns that soon, or its data are an older copy.
+                let since = behind_since.unwrap_or(seen.now);
+                if seen.view.members().len() == 1 || seen.now >= since + self.settings.patience {
+                    self.inventory.list(&mut *self.storage, Scope::All)?;
+                    return self.begin_series(seen);
+                }
+                self.memory.behind_since = Some(since);
+                self.schedule.upload_by(seen.now + ARCHIVE_RETRY_MIN);
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn advance_base(&mut self, seen: &Seen) -> Result<(), Error> {
+        let Some(base) = &mut self.base else { return Ok(()) };
+        let Some(bytes) = base.advance(self.settings.sizes.part_bytes, seen.now)? else {
+            return Ok(());
+        };
+        let piece = base.piece;
+        self.base = None;
+        let timeline = piece.series;
+        tracing::info!(index = %piece.end.index, revision = %piece.end.revision, bytes, %timeline, "archived a base");
+        self.inventory.add(piece, bytes);
+        if self.proven.is_none_or(|it| it.series != piece.series || it.end.index <= piece.end.index)
+        {
+            self.record_own(piece);
+        }
+        self.schedule.check_now();
+        self.report(seen);
+        Ok(())
+    }
+
+    /// Sets the metrics to the newest file of this member's own that can be restored.
+    fn report(&mut self, seen: &Seen) {
+        let catalogue = &self.inventory.catalogue;
+        let evidence = self.evidence(&seen.view);
+        let current = self.proven.and_then(|proven| catalogue.get(proven.series));
+        let mut newest = current.and_then(|series| evidence.restorable(series));
+        if newest.is_none() {
+            let others = catalogue.series().into_iter().filter_map(|it| evidence.restorable(it));
+            newest = others.max_by_key(|piece| piece.end.index);
+        }
+        // During an upgrade, a leader of the earlier release writes numbered files.
+        if self.follows_numbered(&seen.view) {
+            let spans = catalogue.get(SeriesId::NUMBERED).map(|it| it.spans()).unwrap_or_default();
+            let numbered = spans.last().map(|span| span.newest());
+            let numbered = numbered.filter(|piece| piece.end.index <= seen.view.applied());
+            newest = numbered.into_iter().chain(newest).max_by_key(|piece| piece.end.index);
+        }
+        self.restorable = newest;
+        self.status.set_restorable(newest.map(|piece| piece.end));
+        let Some(Piece { series, .. }) = newest else { return };
+        let needs_name = !is_default(catalogue, series);
+        if !self.status.needs_name.swap(needs_name, Relaxed) && needs_name {
+            tracing::warn!(
+                "cannot archive as part of the other data in the archive: this cluster has the timeline {series} there, which a \
+                 restore takes only by that name. See `urdutl archive list`"
+            );
+        }
+    }
+
+    fn plan_removals(&mut self, seen: &Seen) {
+        self.removals.clear();
+        let retention = self.settings.retention;
+        let Some(proven) = self.proven else { return };
+        let Some(series) = self.inventory.catalogue.get(proven.series) else { return };
+        let evidence = self.evidence(&seen.view);
+        let is_current = evidence.place(&self.inventory.catalogue) == Place::After(proven);
+        if is_current && self.is_restorable(&proven) && !retention.is_zero() {
+            let expired = expired(series, &proven, &evidence, seen.time, retention);
+            self.removals.replace(expired);
+        }
+    }
+
+    /// A refused removal is no failure of the archive: the file stays, and is tried again after a later check.
+    fn remove_expired(&mut self) {
+        let mut removed = Vec::new();
+        while removed.len() < REMOVALS_MAX
+            && let Some(piece) = self.removals.take_next()
+        {
+            if let Err(error) = self.storage.remove(&piece) {
+                self.status.refused_removals.fetch_add(1, Relaxed);
+                if self.removals.record_refusal() {
+                    tracing::warn!("an old file stays in the archive: {error}");
+                }
+                break;
+            }
+            removed.push(piece);
+        }
+        if let Some(first) = removed.first() {
+            self.inventory.remove(first.series, |piece| removed.contains(piece));
+        }
+    }
+}

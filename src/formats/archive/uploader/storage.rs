@@ -1,0 +1,64 @@
+//! What the uploader needs of the place that keeps an archive: a bucket, a directory, or the simulator's memory.
+
+use urd_base::ids::Index;
+
+use crate::archive::file::Error;
+use crate::archive::piece::{Piece, SeriesId};
+
+/// The files that a listing must have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    All,
+    /// The files of one series that end at this index or later.
+    From(SeriesId, Index),
+}
+
+impl Scope {
+    /// The beginning of the files' names, and a text that they sort after. Both may be empty.
+    pub fn names(self) -> (String, String) {
+        match self {
+            Self::All => Default::default(),
+            Self::From(series, index) => (series.prefix(), series.bound(index)),
+        }
+    }
+}
+
+pub trait Storage {
+    /// Whether all members of the cluster use this storage. Then only the leader uploads.
+    fn is_shared(&self) -> bool;
+
+    /// The [checksum of the public keys](Piece::keys) for which new files are encrypted.
+    fn keys(&self) -> u32;
+
+    /// Lists complete files with their sizes in bytes.
+    fn list(&mut self, scope: Scope) -> Result<Vec<(Piece, u64)>, Error>;
+
+    /// Stores a whole file, and returns its size. After an error the file may exist or not.
+    fn put(&mut self, piece: &Piece, bytes: &[u8]) -> Result<u64, Error>;
+
+    /// Begins to store a file of about `bytes` bytes in parts.
+    fn begin(&mut self, piece: &Piece, bytes: u64) -> Result<Box<dyn Transfer>, Error>;
+
+    fn remove(&mut self, piece: &Piece) -> Result<(), Error>;
+
+    /// Called once when the member stops, with the newest file that can be restored.
+    fn close(&mut self, _newest: &Piece) {}
+}
+
+/// A file that is being stored in parts. It appears only when it is complete. Dropping the transfer removes its parts.
+pub trait Transfer {
+    /// Sends the next part. After [`Sent::Waiting`] or an error, the next call must have the same arguments.
+    fn send(&mut self, part: &[u8], is_last: bool) -> Result<Sent, Error>;
+
+    /// Whether a part may be sent again after an error.
+    fn can_repeat(&self) -> bool;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sent {
+    /// The part is still under way.
+    Waiting,
+    Part,
+    /// The storage has confirmed the whole file, which has this size.
+    Whole(u64),
+}

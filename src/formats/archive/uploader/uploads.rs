@@ -1,0 +1,204 @@
+//! The files that a step adds: logs, a base that continues a series, or the first base of a new series.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use urd_base::ids::MemberId;
+
+use super::base::Base;
+use super::inputs::Seen;
+use super::standing::{self, Beginning};
+use super::steps::Uploader;
+use crate::archive::file::{self, Error, Owner, Record};
+use crate::archive::link::Link;
+use crate::archive::piece::{Descent, Kind, Moment, Piece, SeriesId};
+use crate::archive::time::Time;
+
+impl Uploader {
+    /// The member is 0, because any member may write the next file of a series.
+    fn owner(&self) -> Owner {
+        Owner { cluster: self.settings.cluster, member: MemberId(0) }
+    }
+
+    /// Uploads the entries after `newest` if they are due, and begins a base if the series needs one.
+    pub(super) fn continue_series(
+        &mut self,
+        seen: &Seen,
+        newest: Piece,
+        are_logs_due: bool,
+    ) -> Result<(), Error> {
+        let needs_base = self.base.is_none() && self.needs_base(&newest, seen.time);
+        if !are_logs_due && !needs_base {
+            return Ok(());
+        }
+        let newest = self.upload_logs(seen, newest)?;
+        let has_gap = newest.end.index < seen.view.applied();
+        if self.base.is_some() || newest.end.index > seen.view.applied() {
+            return Ok(());
+        }
+        // A stop has no time for a base that only saves space.
+        let is_wanted = !seen.is_ending && self.is_base_due(&newest, seen.time);
+        if !has_gap && !is_wanted && self.is_intact(&newest) {
+            return Ok(());
+        }
+        let mut piece = self.base_of(seen, newest.series);
+        // A restore takes the later one of two bases that end with the same entry.
+        piece.end.time = piece.end.time.max(Time(newest.end.time.0 + 1));
+        piece.standing = standing::of_base(&newest, &seen.view, &self.writes);
+        let series = self.inventory.catalogue.get(newest.series);
+        piece.descent = match series.and_then(|series| series.descent()) {
+            Some(descent) => descent,
+            None => self.descent(seen, newest.series),
+        };
+        if has_gap {
+            piece.first = newest.end.index.next();
+        } else {
+            piece.link = newest.link;
+        }
+        self.begin_base(seen, piece)?;
+        if has_gap {
+            tracing::warn!(after = %newest.end.index, "the archive has a gap; it continues with a new base");
+            self.status.gaps.fetch_add(1, Relaxed);
+        }
+        Ok(())
+    }
+
+    fn needs_base(&self, newest: &Piece, time: Time) -> bool {
+        !self.is_intact(newest) || self.is_base_due(newest, time)
+    }
+
+    /// Whether `newest` can be restored with any one of the keys that this member encrypts for.
+    fn is_intact(&self, newest: &Piece) -> bool {
+        let keys = self.storage.keys();
+        let files = self.inventory.files_of(newest);
+        files.is_some_and(|(base, logs)| base.keys == keys && logs.iter().all(|it| it.keys == keys))
+    }
+
+    /// Whether the last base is too old, or the logs since then are too large or too many. Age matters because files expire only
+    /// once a later base is older than the retention.
+    fn is_base_due(&self, newest: &Piece, time: Time) -> bool {
+        let Some((base, logs)) = self.inventory.files_of(newest) else { return false };
+        let sizes = self.settings.sizes;
+        let retention = self.settings.retention;
+        let bytes: u64 = logs.iter().map(|log| self.inventory.bytes(log)).sum();
+        let age = Duration::from_millis(time.0.saturating_sub(base.end.time.0));
+        bytes >= self.inventory.bytes(&base).max(sizes.base_log_bytes)
+            || logs.len() >= sizes.logs_max
+            || (!logs.is_empty() && !retention.is_zero() && age >= retention)
+    }
+
+    /// Begins a series with a base. The inventory must have all files of the archive.
+    pub(super) fn begin_series(&mut self, seen: &Seen) -> Result<(), Error> {
+        self.base = None;
+        let number = (self.random.draw() as u32).max(1);
+        let series = SeriesId::of(seen.view.members().history(), number);
+        let mut piece = self.base_of(seen, series);
+        let evidence = self.evidence(&seen.view);
+        let beginning = Beginning {
+            evidence: &evidence,
+            catalogue: &self.inventory.catalogue,
+            writes: &self.writes,
+            follows_numbered: self.follows_numbered(&seen.view),
+        };
+        piece.descent = beginning.descent(seen.time);
+        piece.standing = beginning.standing(&piece.descent);
+        let former = evidence.related(beginning.catalogue).last().map(|series| series.id());
+        self.begin_base(seen, piece)?;
+        if let Some(former) = former {
+            tracing::warn!(
+                "the archive's timeline {former} ends with an entry that this member does not know: its files stay, and the \
+                 archive continues as {series}, with a new base"
+            );
+            self.status.gaps.fetch_add(1, Relaxed);
+        }
+        Ok(())
+    }
+
+    /// The descent of a series whose bases have all vanished, or were never completed.
+    fn descent(&self, seen: &Seen, series: SeriesId) -> Descent {
+        let mut others = self.inventory.catalogue.clone();
+        others.retain(series, |_| false);
+        let beginning = Beginning {
+            evidence: &self.evidence(&seen.view),
+            catalogue: &others,
+            writes: &self.writes,
+            follows_numbered: self.follows_numbered(&seen.view),
+        };
+        beginning.descent(seen.time)
+    }
+
+    /// Describes a base of the member's view, without its standing and descent.
+    fn base_of(&mut self, seen: &Seen, series: SeriesId) -> Piece {
+        let index = seen.view.applied();
+        self.backlog.assume(index, Link::made_up(self.random.draw()));
+        Piece {
+            series,
+            kind: Kind::Base,
+            first: index,
+            end: Moment { index, revision: seen.view.revision(), time: seen.time },
+            term: seen.view.term(),
+            link: self.backlog.link(index).expect("invariant: it has just got one"),
+            keys: self.storage.keys(),
+            ..Piece::default()
+        }
+    }
+
+    fn begin_base(&mut self, seen: &Seen, piece: Piece) -> Result<(), Error> {
+        let export = seen.view.export();
+        let transfer = self.storage.begin(&piece, export.bytes())?;
+        self.base = Some(Base::new(piece, self.owner(), export, transfer, seen.now));
+        Ok(())
+    }
+
+    /// Uploads the entries after `newest`, and returns the last file. Entries after the member's view wait, because they may begin
+    /// another timeline.
+    pub(super) fn upload_logs(&mut self, seen: &Seen, mut newest: Piece) -> Result<Piece, Error> {
+        while let Some((piece, bytes)) = self.next_log(seen, &newest) {
+            let bytes = self.storage.put(&piece, &bytes)?;
+            self.inventory.add(piece, bytes);
+            self.record_own(piece);
+            newest = piece;
+        }
+        Ok(newest)
+    }
+
+    /// The log that continues `before`, and its bytes. `None` if the backlog lacks the next entry.
+    fn next_log(&self, seen: &Seen, before: &Piece) -> Option<(Piece, Vec<u8>)> {
+        let first = before.end.index.next();
+        let mut end = before.end;
+        let mut records: Vec<Record> = Vec::new();
+        let mut length = 0;
+        for record in self.backlog.starting_at(first) {
+            if length >= self.settings.sizes.log_bytes || record.moment.index > seen.view.applied()
+            {
+                break;
+            }
+            length += file::RECORD_HEAD_BYTES + record.batch.len();
+            let mut record = record.clone();
+            // Keep the archive's times from going backwards: the clock of the former leader may be ahead.
+            record.moment.time = record.moment.time.max(end.time);
+            end = Moment { revision: record.moment.revision.max(end.revision), ..record.moment };
+            records.push(record);
+        }
+        let piece = Piece {
+            series: before.series,
+            kind: Kind::Log,
+            first,
+            end,
+            term: records.last()?.term,
+            link: self.backlog.link(end.index)?,
+            before: before.link,
+            keys: self.storage.keys(),
+            standing: standing::of_log(before, &records, &seen.view),
+            ..Piece::default()
+        };
+        let mut bytes = Vec::with_capacity(file::HEAD_BYTES + length + file::END_BYTES);
+        bytes.extend(file::encode_head(self.owner(), &piece));
+        for record in &records {
+            bytes.extend(file::encode_record(record));
+            bytes.extend_from_slice(&record.batch);
+        }
+        bytes.extend(file::encode_end(records.len() as u64, end, piece.term));
+        Some((piece, bytes))
+    }
+}
