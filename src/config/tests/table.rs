@@ -63,7 +63,8 @@ const ETCD_IGNORED: &str = "
 const OURS: &str = "audit-log enable-console io shards cpus v2-history client-cert-allowed-cn client-skip-client-san-verification migrate-from \
      migrate-from-cacert migrate-from-cert migrate-from-key migrate-from-user migrate-from-password \
      migrate-from-password-file archive-dir archive-interval archive-retention auto-disarm compress-values \
-     scrub-interval auto-rejoin leader-priority archive-url archive-recipient restore-from restore-identity";
+     scrub-interval auto-rejoin leader-priority archive-url archive-recipient restore-from restore-identity \
+     restore-timeline";
 
 /// Returns the names of the flags of etcd 3.7.
 pub(super) fn etcds_flags() -> impl Iterator<Item = &'static str> {

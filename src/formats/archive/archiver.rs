@@ -133,13 +133,10 @@ impl Work {
             let entries = self.queue.take();
             let is_busy = !entries.is_empty();
             let has_base = uploader.step(&seen, entries);
-            if let Some(progress) = uploader.progress()
-                && recorded.replace(*progress) != Some(*progress)
-            {
-                self.record(progress);
-            }
             if seen.view.applied().0 > 0 {
-                self.queue.needed.set(uploader.progress().map(|progress| progress.end.index));
+                let progress = uploader.progress().copied();
+                self.queue.needed.set(progress.map(|progress| progress.end.index));
+                self.record(progress, &mut recorded);
             }
             if is_ending {
                 let since = *last_entries_sent.get_or_insert_with(Instant::now);
@@ -157,9 +154,17 @@ impl Work {
         }
     }
 
-    fn record(&self, progress: &Piece) {
-        // Ignore a failure: at worst, the member begins a new series after a restart.
-        fs::write(&self.options.progress, progress.name() + "\n").ok();
+    /// Updates the file with the progress, which has `recorded`. A failure is ignored: at worst, the member begins a new series
+    /// after a restart.
+    fn record(&self, progress: Option<Piece>, recorded: &mut Option<Piece>) {
+        match progress {
+            _ if progress == *recorded => return,
+            Some(progress) => fs::write(&self.options.progress, progress.name() + "\n").ok(),
+            None if recorded.is_some_and(|recorded| recorded.is_numbered()) => return,
+            // The file is one of other data. It must not be trusted once these data have passed its index.
+            None => fs::remove_file(&self.options.progress).ok(),
+        };
+        *recorded = progress;
     }
 
     /// Retries opening the archive's directory: a full or missing disk must not keep the member from starting. Returns `None` if

@@ -1,6 +1,5 @@
 //! An archive for reading: a directory, or a bucket.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Cursor};
 use std::path::{Path, PathBuf};
@@ -26,7 +25,7 @@ pub struct Source {
 enum Backend {
     Directory(PathBuf, Catalogue),
     Bucket(Box<Listing>, Vec<PrivateKey>),
-    Memory(BTreeMap<String, Bytes>, Catalogue),
+    Memory(Vec<(Piece, Bytes)>, Catalogue),
 }
 
 impl Source {
@@ -54,9 +53,9 @@ impl Source {
         Ok(Self { backend: Backend::Directory(place.to_owned(), catalogue), last, timeline: None })
     }
 
-    /// An archive whose files are in memory, by their names.
-    pub fn in_memory(files: BTreeMap<String, Bytes>) -> Self {
-        let catalogue = files.keys().filter_map(|name| Piece::parse(name)).collect();
+    /// An archive whose files are in memory.
+    pub fn in_memory(files: Vec<(Piece, Bytes)>) -> Self {
+        let catalogue = files.iter().map(|(piece, _)| *piece).collect();
         Self { backend: Backend::Memory(files, catalogue), last: None, timeline: None }
     }
 
@@ -112,11 +111,11 @@ impl Source {
             Backend::Directory(directory, _) => read_file(directory, piece),
             Backend::Bucket(listing, identities) => listing.open(piece, identities),
             Backend::Memory(files, _) => {
-                let name = piece.name();
-                let missing =
-                    || Error::io("open", Path::new(&name))(io::ErrorKind::NotFound.into());
-                let bytes = files.get(&name).ok_or_else(missing)?.clone();
-                Ok((name.into(), Box::new(Cursor::new(bytes))))
+                let path = PathBuf::from(piece.name());
+                match files.iter().find(|(other, _)| other == piece) {
+                    Some((_, bytes)) => Ok((path, Box::new(Cursor::new(bytes.clone())))),
+                    None => Err(Error::io("open", &path)(io::ErrorKind::NotFound.into())),
+                }
             }
         }
     }

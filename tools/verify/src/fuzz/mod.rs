@@ -9,6 +9,7 @@
 //! | `files` | the engine's files, or their stream | the store has what was written, or an error |
 //! | `checkpoint` | the tree of an earlier release | the store has what was written, or an error |
 //! | `backup` | a database of etcd | the restored store has what was written, or an error |
+//! | `archive` | the names and bytes of an archive's files | a restore gives a consistent store, or an error |
 //! | `state` | a snapshot from an earlier release | the installed store has what was sent, or an error |
 //! | `batch` | an entry of the raft log | no panic; two stores that apply it are equal |
 //! | `v2` | requests to the v2 API over HTTP/1.1 | no panic; responses are HTTP and JSON; the store is consistent |
@@ -27,6 +28,7 @@
 //!
 //! Faults that need several members, time or a network are found by the simulator and the tests with several processes.
 
+mod archive;
 mod backup;
 mod batch;
 mod certificate;
@@ -62,7 +64,7 @@ pub use target::Target;
 type Make = fn() -> Box<dyn Target>;
 
 /// The targets by name. Creating one can take a while, because it prepares the data that inputs change.
-const TARGETS: [(&str, Make); 15] = [
+const TARGETS: [(&str, Make); 16] = [
     ("http2", || Box::new(http2::Http2)),
     ("grpc", || Box::new(grpc::Grpc)),
     ("peer", || Box::new(peer::Peer::new())),
@@ -70,6 +72,7 @@ const TARGETS: [(&str, Make); 15] = [
     ("checkpoint", || Box::new(checkpoint::target())),
     ("files", || Box::new(files::target())),
     ("backup", || Box::new(backup::target())),
+    ("archive", || Box::new(archive::Archive::new())),
     ("state", || Box::new(state::target())),
     ("batch", || Box::new(batch::BatchTarget)),
     ("v2", || Box::new(v2::V2::new())),

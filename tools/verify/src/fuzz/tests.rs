@@ -141,6 +141,11 @@ fn backup_target_runs() {
 }
 
 #[test]
+fn archive_target_runs() {
+    check("archive", 300);
+}
+
+#[test]
 fn state_target_runs() {
     check("state", 100);
 }

@@ -23,6 +23,7 @@
 
 mod access;
 mod admin;
+pub mod bucket;
 mod calls;
 mod clients;
 mod cluster;

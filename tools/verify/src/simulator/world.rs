@@ -362,7 +362,7 @@ impl World for SimulatedWorld {
 pub(super) struct AppliedEntries(pub(super) Rc<RefCell<Vec<(Index, Bytes)>>>);
 
 impl ApplyObserver for AppliedEntries {
-    fn applied(&mut self, index: Index, _: Term, _: Option<Revision>, batch: Bytes) {
+    fn applied(&mut self, index: Index, _: Term, _: Option<Revision>, _: &[u8], batch: Bytes) {
         self.0.borrow_mut().push((index, batch));
     }
 

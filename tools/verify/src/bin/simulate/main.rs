@@ -3,6 +3,7 @@
 #[macro_use]
 extern crate urd_tools;
 
+mod bucket;
 mod disasters;
 mod seed;
 
@@ -53,6 +54,10 @@ struct Arguments {
     /// Plant a bug in the disasters, and succeed if its own check finds it
     #[arg(long, requires = "disasters")]
     bug: Option<Bug>,
+    /// Run the uploaders of several clusters against one bucket instead, with a planted bug if one is named
+    #[arg(long, value_name = "BUG", conflicts_with_all = ["canary", "scenario", "hours", "settings", "history", "disasters"])]
+    bucket: Option<Option<urd_verify::simulator::bucket::Canary>>,
+
     /// Seeds to run at once; 0 for as many as there are CPUs
     #[arg(long, default_value_t = 0)]
     threads: usize,
@@ -64,6 +69,15 @@ struct Arguments {
     /// Print what a seed draws, and do not run it
     #[arg(long)]
     settings: bool,
+}
+
+impl Arguments {
+    fn threads(&self) -> usize {
+        match self.threads {
+            0 => thread::available_parallelism().map_or(1, usize::from),
+            threads => threads,
+        }
+    }
 }
 
 /// How to get a run from a seed.
@@ -102,6 +116,10 @@ struct Shared {
 
 fn main() -> ExitCode {
     let arguments = urd_tools::flags::parse::<Arguments>();
+    if let Some(canary) = arguments.bucket {
+        let seeds = arguments.seed..arguments.seed.saturating_add(arguments.seeds);
+        return bucket::run_seeds(seeds, canary, arguments.threads());
+    }
     let Ok(plan) = Plan::of(&arguments) else { return ExitCode::FAILURE };
     if arguments.settings {
         println!("{:#?}", plan.settings(arguments.seed));
@@ -137,7 +155,7 @@ fn main() -> ExitCode {
     };
     println!("seeds from {} on", arguments.seed);
     thread::scope(|scope| {
-        for _ in 0..threads {
+        for _ in 0..arguments.threads() {
             scope.spawn(|| work(&shared, plan));
         }
     });

@@ -1,0 +1,104 @@
+//! Target `archive`: the names of an archive's files, and an edit of their bytes.
+//!
+//! An input has a name on each line. The nth name gets the bytes of the nth file that the uploader wrote. A line that is no name
+//! edits the file before it: its first two bytes are an offset, and the others replace the bytes there.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_lite::future::block_on;
+use urd_base::ids::{ClusterId, Revision};
+use urd_formats::archive::catalogue::{Moment, Piece, Target as Wanted};
+use urd_formats::archive::restore::{plan, restore};
+use urd_formats::archive::uploader::{Role, Seen, Settings, Sizes};
+use urd_formats::archive::{Source, Time};
+use urd_wal::disk::memory::MemoryDisk;
+
+use super::outcome::Outcome;
+use super::samples;
+use super::target::Target;
+use crate::simulator::bucket::{Agent, File, MemoryBucket};
+
+pub(super) struct Archive {
+    files: Vec<File>,
+}
+
+impl Archive {
+    pub(super) fn new() -> Self {
+        let bucket = MemoryBucket::new(0, true);
+        let settings = Settings {
+            interval: Duration::ZERO,
+            retention: Duration::ZERO,
+            cluster: ClusterId(1),
+            patience: Duration::ZERO,
+            progress: None,
+            seed: 1,
+            sizes: Sizes { logs_max: 3, ..Sizes::default() },
+        };
+        let mut agent = Agent::start(&bucket, settings, 0, None);
+        let mut store = samples::first_store();
+        for (command, second) in samples::commands().into_iter().zip(1..7) {
+            let commands = [command];
+            samples::apply(&mut store, &commands);
+            let time = Time(1000 * second);
+            let moment = Moment { index: store.applied(), revision: store.revision(), time };
+            agent.applied(moment, store.term(), &second.to_le_bytes(), samples::batch(&commands));
+            let now = Duration::from_secs(second);
+            let seen = Seen { view: store.view(), role: Role::Leader, time, now, is_ending: false };
+            while agent.step(&seen) {}
+        }
+        Self { files: bucket.files() }
+    }
+
+    fn files_of(&self, input: &[u8]) -> Vec<File> {
+        let mut files: Vec<File> = Vec::new();
+        let mut written = self.files.iter().cycle();
+        for line in input.split(|byte| *byte == b'\n') {
+            if let Some(piece) = str::from_utf8(line).ok().and_then(Piece::parse) {
+                files.extend(written.next().map(|(_, bytes)| (piece, bytes.clone())));
+            } else if let Some((_, bytes)) = files.last_mut()
+                && let Some((offset, edit)) = line.split_first_chunk()
+            {
+                let mut edited = bytes.to_vec();
+                let offset = usize::from(u16::from_le_bytes(*offset)) % edited.len();
+                edited.iter_mut().skip(offset).zip(edit).for_each(|(byte, new)| *byte = *new);
+                *bytes = Bytes::from(edited);
+            }
+        }
+        files
+    }
+}
+
+impl Target for Archive {
+    fn name(&self) -> &'static str {
+        "archive"
+    }
+
+    fn about(&self) -> &'static str {
+        "names of an archive's files, one on a line; other lines edit the file before them"
+    }
+
+    fn seeds(&self) -> Vec<Vec<u8>> {
+        let names: Vec<String> = self.files.iter().map(|(piece, _)| piece.name()).collect();
+        let numbered = "0001-000000000002-000000000002-000000000001-19700101T000001.000Z.base";
+        vec![names.join("\n").into(), format!("{}\n{numbered}", names.join("\n")).into()]
+    }
+
+    fn bytes_max(&self) -> usize {
+        4 << 10
+    }
+
+    fn run(&self, input: &[u8]) -> Outcome {
+        let source = Source::in_memory(self.files_of(input));
+        let mut outcome = Outcome::default();
+        outcome.count("spans", source.catalogue().spans().len());
+        outcome.result("revision", &plan(&source, Wanted::Revision(Revision(2))));
+        outcome.result("time", &plan(&source, Wanted::Time(Time(2500))));
+        let restored = block_on(restore(&source, Wanted::Newest, MemoryDisk::new(512)));
+        outcome.add_word(if restored.is_ok() { "restored" } else { "refused" });
+        if let Ok(restored) = restored {
+            assert_eq!(restored.store.check(), []);
+        }
+        outcome
+    }
+}

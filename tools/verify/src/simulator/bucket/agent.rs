@@ -1,0 +1,82 @@
+//! The uploader of one process, in place of the archiver's thread.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use urd_base::ids::{Index, Term};
+use urd_formats::archive::Status;
+use urd_formats::archive::catalogue::{Moment, Piece};
+use urd_formats::archive::uploader::{Applied, Seen, Settings, Uploader};
+
+use super::canary::Canary;
+use super::memory::MemoryBucket;
+
+/// Drop it to kill the process between two steps. Step it at least every few simulated seconds: the checkers expect that it
+/// notices a lost object within a minute.
+pub struct Agent {
+    uploader: Uploader,
+    status: Arc<Status>,
+    needed_at_start: Index,
+    entries: Vec<Applied>,
+    requests_left: Rc<Cell<Option<u32>>>,
+    canary: Option<Canary>,
+}
+
+impl Agent {
+    /// `keys` represents `--archive-recipient`: 0 for none, and any other number for a set of keys.
+    pub fn start(
+        bucket: &MemoryBucket,
+        settings: Settings,
+        keys: u32,
+        canary: Option<Canary>,
+    ) -> Self {
+        let connection = bucket.connect(keys, canary);
+        let requests_left = Rc::clone(&connection.requests_left);
+        let status = Arc::new(Status::default());
+        let needed_at_start = Uploader::needed_at_start(settings.progress.as_ref());
+        let uploader = Uploader::new(settings, Box::new(connection), Arc::clone(&status));
+        Self { uploader, status, needed_at_start, entries: Vec::new(), requests_left, canary }
+    }
+
+    /// The first entry that the member's log should keep, and that a start should pass to [`Agent::applied`].
+    pub fn needed(&self) -> Index {
+        self.progress().map_or(self.needed_at_start, |progress| progress.end.index)
+    }
+
+    /// Queues an applied entry for the next step. The arguments are those of [`Applied::new`].
+    pub fn applied(&mut self, moment: Moment, term: Term, proposal: &[u8], batch: Bytes) {
+        let is_ignored = self.canary == Some(Canary::IgnoresProposals) && !proposal.is_empty();
+        let proposal = if is_ignored { &[0; 8][..] } else { proposal };
+        self.entries.push(Applied::new(moment, term, proposal, batch));
+    }
+
+    /// Runs one step. True while a base is partly uploaded.
+    pub fn step(&mut self, seen: &Seen) -> bool {
+        self.uploader.step(seen, std::mem::take(&mut self.entries))
+    }
+
+    /// Kills the process within its next step, after `requests` more requests. Drop the agent after that step.
+    pub fn kill_after(&mut self, requests: u32) {
+        self.requests_left.set(Some(requests));
+    }
+
+    /// What the member's directory keeps for [`Settings::progress`] after a step.
+    pub fn progress(&self) -> Option<Piece> {
+        self.uploader.progress().copied()
+    }
+
+    /// The file that the metrics call restorable. `None` while they report a failure, or no revision.
+    pub fn claim(&self) -> Option<Piece> {
+        let claim = self.uploader.restorable().copied();
+        let revision = claim.map_or(0, |piece| piece.end.revision.0);
+        assert_eq!(
+            self.status.revision.load(Relaxed),
+            revision,
+            "invariant: the metric is its revision"
+        );
+        if self.status.is_failing.load(Relaxed) { None } else { claim }
+    }
+}

@@ -1,0 +1,220 @@
+//! A cluster without raft: one store, the list of its committed entries, and how far each member has applied them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use fastrand::Rng;
+use futures_lite::future::block_on;
+use urd_base::history::{History, LogId, Origin, Timeline};
+use urd_base::ids::{Revision, Term};
+use urd_formats::archive::Time;
+use urd_formats::archive::catalogue::{Moment, Piece};
+use urd_formats::archive::uploader::Role;
+use urd_proto::etcdserverpb::{
+    AuthUserAddRequest, AuthUserDeleteRequest, Member as Record, PutRequest,
+};
+use urd_store::auth::AuthRequest;
+use urd_store::command::{Batch, BatchBuilder, Command};
+use urd_store::history::Identify;
+use urd_store::storage::Import;
+use urd_store::{Store, View};
+use urd_wal::disk::memory::MemoryDisk;
+
+use super::agent::Agent;
+use super::truth::{State, Truth};
+
+/// A committed entry, with the store after it.
+#[derive(Clone)]
+pub(super) struct Entry {
+    proposal: Vec<u8>,
+    batch: Bytes,
+    pub(super) view: View,
+    pub(super) state: State,
+}
+
+/// A member's data directory. Entries are counted by their places in [`Cluster::entries`].
+#[derive(Clone, Copy)]
+pub(super) struct Directory {
+    pub(super) applied: usize,
+    /// The first entry that the log has.
+    pub(super) first: usize,
+    pub(super) progress: Option<Piece>,
+}
+
+pub(super) struct Member {
+    pub(super) directory: Directory,
+    /// `None` while the member is down.
+    pub(super) agent: Option<Agent>,
+    /// Until then the member is cut off, and believes that it still leads.
+    pub(super) deposed_until: Duration,
+    /// Milliseconds by which its clock is ahead.
+    pub(super) skew: u64,
+}
+
+/// A copy of the directories of all members.
+#[derive(Clone)]
+pub(super) struct Backup {
+    pub(super) entries: Vec<Entry>,
+    pub(super) directories: Vec<Directory>,
+}
+
+pub(super) struct Cluster {
+    store: Store,
+    /// The first one only has the cluster's first state, and is in no log.
+    pub(super) entries: Vec<Entry>,
+    pub(super) members: Vec<Member>,
+    pub(super) leader: Option<usize>,
+    /// The random part of the ids of proposals. It changes with the leader.
+    start_id: u64,
+}
+
+fn records(members: usize) -> Vec<Record> {
+    (1..=members as u64).map(|id| Record { id, ..Record::default() }).collect()
+}
+
+/// A store with the data of `view`.
+pub(super) fn revive(view: &View) -> Store {
+    let mut export = view.export();
+    let mut import = Import::new(MemoryDisk::new(512));
+    while let Some(chunk) = export.next_chunk().expect("the view is sound") {
+        import = block_on(import.write(&chunk)).expect("the disk works");
+    }
+    let incoming = block_on(import.finish()).expect("the stream is whole");
+    Store::open(block_on(incoming.install()).expect("the disk works")).expect("the store is sound")
+}
+
+/// Gives `store` a new timeline, as the founders of a cluster do.
+fn found(store: &mut Store, rng: &mut Rng) {
+    let drawn = Origin::from_random(rng.u64(..));
+    let origin = store.members().history().map_or(drawn, |history| history.origin);
+    let timeline = Timeline::from_random(rng.u64(..));
+    store.found(LogId { origin, timeline, is_late: false });
+}
+
+impl Cluster {
+    /// An empty cluster. One in four is like those of an earlier release, and has no history yet.
+    pub(super) fn empty(members: usize, truth: &mut Truth, rng: &mut Rng) -> Self {
+        let mut store = Store::new();
+        store.bootstrap(&records(members));
+        if rng.u8(..4) > 0 {
+            found(&mut store, rng);
+        }
+        Self::of_store(store, members, truth)
+    }
+
+    /// A new cluster with the data of a backup.
+    pub(super) fn restored(
+        mut store: Store,
+        members: usize,
+        truth: &mut Truth,
+        rng: &mut Rng,
+    ) -> Self {
+        store.begin_cluster(&records(members));
+        found(&mut store, rng);
+        Self::of_store(store, members, truth)
+    }
+
+    fn of_store(mut store: Store, members: usize, truth: &mut Truth) -> Self {
+        let view = store.publish();
+        let state = truth.record(None, &view);
+        let entries = vec![Entry { proposal: Vec::new(), batch: Bytes::new(), view, state }];
+        let directories = vec![Directory { applied: 0, first: 1, progress: None }; members];
+        Self::new(store, Backup { entries, directories })
+    }
+
+    /// The cluster that starts on a copy of directories.
+    pub(super) fn of_backup(backup: Backup) -> Self {
+        Self::new(revive(&backup.entries[backup.entries.len() - 1].view), backup)
+    }
+
+    fn new(store: Store, Backup { entries, directories }: Backup) -> Self {
+        let member =
+            |directory| Member { directory, agent: None, deposed_until: Duration::ZERO, skew: 0 };
+        let members = directories.into_iter().map(member).collect();
+        Self { store, entries, members, leader: None, start_id: 0 }
+    }
+
+    pub(super) fn backup(&self) -> Backup {
+        let directories = self.members.iter().map(|member| member.directory).collect();
+        Backup { entries: self.entries.clone(), directories }
+    }
+
+    pub(super) fn last(&self) -> usize {
+        self.entries.len() - 1
+    }
+
+    fn commit(&mut self, term: Term, command: Option<Command>, truth: &mut Truth) {
+        let index = self.store.applied().next();
+        let mut proposal = Vec::new();
+        let mut builder = BatchBuilder::default();
+        if let Some(command) = command {
+            proposal = [self.start_id, index.0].map(u64::to_le_bytes).concat();
+            builder.append_command(&command);
+        }
+        let batch = builder.finish();
+        self.store.apply(index, term, &Batch::decode(batch.clone()).expect("it was built here"));
+        let view = self.store.publish();
+        let state = truth.record(Some(self.entries[self.last()].state), &view);
+        self.entries.push(Entry { proposal, batch, view, state });
+    }
+
+    /// Begins the next term. Without a `leader`, the cluster runs without its archive.
+    pub(super) fn elect(&mut self, leader: Option<usize>, truth: &mut Truth, rng: &mut Rng) {
+        self.leader = leader;
+        self.start_id = rng.u64(..);
+        self.commit(Term(self.store.term().0 + 1), None, truth);
+    }
+
+    /// Commits one of a few requests, so that different clusters often have equal entries. Changes of users raise no revision.
+    pub(super) fn write(&mut self, truth: &mut Truth, rng: &mut Rng) {
+        let name = ["a", "b"][rng.usize(..2)];
+        let command = match rng.u8(..6) {
+            0 => Command::Auth(AuthRequest::UserAdd(AuthUserAddRequest {
+                name: name.into(),
+                ..Default::default()
+            })),
+            1 => {
+                Command::Auth(AuthRequest::UserDelete(AuthUserDeleteRequest { name: name.into() }))
+            }
+            _ => Command::Put(PutRequest {
+                key: name.into(),
+                value: "v".into(),
+                ..Default::default()
+            }),
+        };
+        self.commit(self.store.term(), Some(command), truth);
+    }
+
+    /// Changes the history by an entry, as after an upgrade, or when a standby takes over.
+    pub(super) fn identify(&mut self, truth: &mut Truth, rng: &mut Rng) {
+        let current = self.store.members().history().cloned();
+        let mut next =
+            History::new(Origin::from_random(rng.u64(..)), Timeline::from_random(rng.u64(..)));
+        if current.is_some() {
+            next =
+                next.branch(Timeline::from_random(rng.u64(..)), self.store.applied(), Revision(1));
+        }
+        let command = Command::Identify(Identify::history(current.as_ref(), &next));
+        self.commit(self.store.term(), Some(command), truth);
+    }
+
+    /// Passes the entry at `place` to the uploader of `member`.
+    pub(super) fn pass(&mut self, member: usize, place: usize, time: Time) {
+        let Entry { proposal, batch, view, .. } = &self.entries[place];
+        let moment = Moment { index: view.applied(), revision: view.revision(), time };
+        if let Some(agent) = &mut self.members[member].agent {
+            agent.applied(moment, view.term(), proposal, batch.clone());
+        }
+    }
+
+    pub(super) fn role(&self, member: usize, now: Duration) -> Role {
+        let Member { directory, deposed_until, .. } = &self.members[member];
+        let has_term = self.entries[directory.applied].view.term() == self.store.term();
+        match self.leader {
+            _ if now < *deposed_until => Role::Leader,
+            Some(leader) if has_term && leader == member => Role::Leader,
+            Some(_) if has_term => Role::Follower,
+            _ => Role::Unsettled,
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! Runs the server's own [`Uploader`](urd_formats::archive::uploader::Uploader) on the members of several clusters, against one
+//! bucket in memory, from one seed.
+//!
+//! The clusters have the same ids and flags, and real stores with real entries. Their leaders change, and their members lag, get
+//! snapshots, and are stopped or killed between any two requests. Clusters begin empty, from the bucket, from an old snapshot, and
+//! from an old copy of their directories, also while the original runs. The bucket fails before or after a request has had its
+//! effect, refuses removals, and loses objects. In the end the faults stop, and each cluster's newest state must get into the bucket.
+//!
+//! Raft is left out: a cluster is one list of committed entries. The other parts do not depend on that, so another simulation can use
+//! them:
+//!
+//! | part | is |
+//! |---|---|
+//! | [`MemoryBucket`] | the bucket, with its faults |
+//! | [`Agent`] | the uploader of one process |
+//! | [`Truth`] | the states that clusters have had, and which follows from which |
+//! | [`Checks`] | the checkers, which restore from the bucket and compare with the truth |
+
+mod agent;
+mod canary;
+mod checks;
+mod cluster;
+mod memory;
+mod report;
+#[cfg(test)]
+mod tests;
+mod truth;
+mod world;
+
+pub use self::agent::Agent;
+pub use self::canary::Canary;
+pub use self::checks::{Checker, Checks, Violation};
+pub use self::memory::{Faults, File, MemoryBucket};
+pub use self::report::Report;
+pub use self::truth::{State, Truth};
+
+/// Runs one seed.
+///
+/// # Errors
+/// The first violation.
+pub fn run(seed: u64, canary: Option<Canary>) -> Result<Report, Violation> {
+    world::World::new(seed, canary).run()
+}

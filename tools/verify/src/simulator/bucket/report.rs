@@ -1,0 +1,33 @@
+//! What runs have done, so that a test notices when its seeds no longer reach a path.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::AddAssign;
+
+/// How often each kind of event has happened.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report(BTreeMap<&'static str, u64>);
+
+impl Report {
+    pub(super) fn add(&mut self, event: &'static str, count: u64) {
+        *self.0.entry(event).or_default() += count;
+    }
+
+    pub fn count(&self, event: &str) -> u64 {
+        self.0.get(event).copied().unwrap_or(0)
+    }
+}
+
+impl AddAssign<&Report> for Report {
+    fn add_assign(&mut self, other: &Report) {
+        other.0.iter().for_each(|(event, count)| self.add(event, *count));
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let lines: Vec<_> =
+            self.0.iter().map(|(event, count)| format!("{count:>9} {event}")).collect();
+        f.write_str(&lines.join("\n"))
+    }
+}

@@ -1,0 +1,49 @@
+//! Seeds of the bucket's simulation, and its planted bugs.
+
+use clap::ValueEnum;
+
+use super::{Canary, Report, run};
+
+const SEEDS: u64 = 200;
+
+#[test]
+fn seeds_violate_nothing_and_reach_all_events() {
+    let mut sum = Report::default();
+    for seed in 0..SEEDS {
+        sum += &run(seed, None).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+    }
+    for event in [
+        "clones of a running cluster",
+        "old copies of directories",
+        "old copies over newer directories",
+        "restores of old snapshots",
+        "restores from the bucket",
+        "timelines begun by an entry",
+        "kills",
+        "stops",
+        "snapshots",
+        "objects lost",
+        "objects removed",
+        "removals refused",
+        "requests failed",
+    ] {
+        assert!(sum.count(event) >= 10, "too few {event}:\n{sum}");
+    }
+}
+
+#[test]
+fn a_seed_gives_the_same_run() {
+    assert_eq!(run(7, None), run(7, None));
+}
+
+#[test]
+fn each_planted_bug_is_found_by_its_checker() {
+    for canary in Canary::value_variants() {
+        let is_found = |seed: &u64| {
+            run(*seed, Some(*canary)).is_err_and(|violation| violation.checker == canary.checker())
+        };
+        let seed =
+            (0..2 * SEEDS).find(is_found).unwrap_or_else(|| panic!("{canary:?} is not found"));
+        run(seed, None).expect("the seed passes without the planted bug");
+    }
+}

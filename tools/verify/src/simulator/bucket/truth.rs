@@ -1,0 +1,63 @@
+//! The states that clusters have had, and which follows from which.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use urd_base::history::History;
+use urd_base::ids::{Index, LeaseId};
+use urd_store::View;
+
+/// Identifies the data after an entry. It does not depend on how far the engine's background work has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct State {
+    pub index: Index,
+    digest: u64,
+}
+
+impl State {
+    pub fn of(view: &View) -> Self {
+        let mut hasher = DefaultHasher::new();
+        view.term().hash(&mut hasher);
+        view.revision().hash(&mut hasher);
+        view.hash_kv(0).ok().map(|kv| (kv.hash, kv.compact_revision)).hash(&mut hasher);
+        view.v2_hash().hash(&mut hasher);
+        view.auth().revision().hash(&mut hasher);
+        view.auth().users().for_each(|user| user.name().hash(&mut hasher));
+        view.auth().roles().for_each(|role| role.name().hash(&mut hasher));
+        view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, _| id.hash(&mut hasher));
+        view.members().history().map(History::encode).hash(&mut hasher);
+        Self { index: view.applied(), digest: hasher.finish() }
+    }
+}
+
+/// Each state with those that came directly before it.
+#[derive(Default)]
+pub struct Truth(BTreeMap<State, BTreeSet<State>>);
+
+impl Truth {
+    /// Records that a cluster has had `view`, after `before`. Record the state after every entry. Returns the new state.
+    pub fn record(&mut self, before: Option<State>, view: &View) -> State {
+        let state = State::of(view);
+        self.0.entry(state).or_default().extend(before);
+        state
+    }
+
+    pub fn has(&self, state: State) -> bool {
+        self.0.contains_key(&state)
+    }
+
+    /// Whether `later` is `earlier`, or has come from it.
+    pub fn leads_to(&self, earlier: State, later: State) -> bool {
+        let mut seen = BTreeSet::from([later]);
+        let mut open = vec![later];
+        while let Some(state) = open.pop() {
+            let before = self.0.get(&state).into_iter().flatten();
+            for before in before.filter(|it| it.index >= earlier.index) {
+                if seen.insert(*before) {
+                    open.push(*before);
+                }
+            }
+        }
+        seen.contains(&earlier)
+    }
+}

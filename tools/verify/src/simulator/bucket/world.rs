@@ -1,0 +1,368 @@
+//! One run: what happens to the clusters and to the bucket, moment by moment.
+
+use std::time::Duration;
+
+use fastrand::Rng;
+use futures_lite::future::block_on;
+use urd_base::ids::ClusterId;
+use urd_formats::archive::catalogue::Target;
+use urd_formats::archive::restore::restore;
+use urd_formats::archive::uploader::{Role, Seen, Settings, Sizes};
+use urd_formats::archive::{Source, Time};
+use urd_store::Store;
+use urd_wal::disk::memory::MemoryDisk;
+
+use super::agent::Agent;
+use super::canary::Canary;
+use super::checks::{Checker, Checks, Violation};
+use super::cluster::{Backup, Cluster, revive};
+use super::memory::{Faults, MemoryBucket};
+use super::report::Report;
+
+/// Moments with faults. At each, every member makes one step.
+const MOMENTS: usize = 50;
+/// Moments without faults, in which the bucket must get all data.
+const CALM_MOMENTS: usize = 40;
+const CLUSTERS_MAX: usize = 3;
+const PATIENCE: Duration = Duration::from_secs(3);
+/// Unix time in milliseconds at which a run begins.
+const EPOCH: u64 = 1_800_000_000_000;
+
+pub(super) struct World {
+    rng: Rng,
+    canary: Option<Canary>,
+    now: Duration,
+    bucket: MemoryBucket,
+    /// Whether the archive is a directory. Then one cluster of one member runs at a time.
+    is_directory: bool,
+    /// The flags of all members.
+    settings: Settings,
+    keys: u32,
+    clusters: Vec<Cluster>,
+    backups: Vec<Backup>,
+    checks: Checks,
+    report: Report,
+}
+
+impl World {
+    pub(super) fn new(seed: u64, canary: Option<Canary>) -> Self {
+        let mut rng = Rng::with_seed(seed);
+        let sizes = Sizes {
+            log_bytes: [100, 10_000][rng.usize(..2)],
+            logs_max: [4, 12, 1000][rng.usize(..3)],
+            base_log_bytes: 1 << 20,
+            part_bytes: [1, 1 << 20][rng.usize(..2)],
+            backlog_bytes: [1500, 1 << 20][rng.usize(..2)],
+            links: [2, 1000][rng.usize(..2)],
+        };
+        let settings = Settings {
+            interval: Duration::from_millis([200, 2000, 10_000][rng.usize(..3)]),
+            retention: Duration::from_secs([0, 3, 10, 30][rng.usize(..4)]),
+            cluster: ClusterId(1),
+            patience: PATIENCE,
+            progress: None,
+            seed: 0,
+            sizes,
+        };
+        let is_directory = rng.u8(..6) == 0;
+        Self {
+            bucket: MemoryBucket::new(rng.u64(..), !is_directory),
+            rng,
+            canary,
+            now: Duration::from_secs(1),
+            is_directory,
+            settings,
+            keys: 0,
+            clusters: Vec::new(),
+            backups: Vec::new(),
+            checks: Checks::default(),
+            report: Report::default(),
+        }
+    }
+
+    pub(super) fn run(mut self) -> Result<Report, Violation> {
+        let failure_percent = [0, 5, 25][self.rng.usize(..3)];
+        self.bucket.set_faults(Faults { failure_percent, has_races: true, ..Faults::default() });
+        self.add_cluster();
+        for _ in 0..MOMENTS {
+            let pause = Duration::from_millis(self.rng.u64(1..4000));
+            self.pass_time(pause);
+            self.disturb_bucket();
+            if self.rng.u8(..10) == 0 {
+                self.add_cluster();
+            }
+            for cluster in 0..self.clusters.len() {
+                self.disturb(cluster)?;
+                self.serve(cluster);
+                self.step_all(cluster, false)?;
+            }
+            if self.rng.u8(..16) == 0 {
+                self.checks.check_restores(&self.bucket, &mut self.rng)?;
+            }
+        }
+        self.calm_down()?;
+        self.checks.check_restores(&self.bucket, &mut self.rng)?;
+        self.report += &self.bucket.report();
+        self.report.add("restores compared", self.checks.restores() as u64);
+        self.report.add("seeds", 1);
+        Ok(self.report)
+    }
+
+    fn pass_time(&mut self, time: Duration) {
+        self.now += time;
+        self.bucket.set_time(self.now);
+    }
+
+    fn disturb_bucket(&mut self) {
+        let mut faults = self.bucket.faults();
+        faults.is_down = self.rng.u8(..100) < if faults.is_down { 70 } else { 3 };
+        faults.refuses_removals ^= self.rng.u8(..20) == 0;
+        self.bucket.set_faults(faults);
+        if self.rng.u8(..25) == 0 {
+            self.bucket.lose_object();
+        }
+    }
+
+    /// Starts a cluster. It takes the place of a running one, or runs beside the others.
+    fn add_cluster(&mut self) {
+        let members = if self.is_directory || self.rng.bool() { 1 } else { 3 };
+        let backup = self.rng.choice(&self.backups).cloned();
+        let running = self.rng.choice(&self.clusters).map(Cluster::backup);
+        let truth = &mut self.checks.truth;
+        let (event, cluster) = match (self.rng.u8(..8), backup, running) {
+            (0 | 1, _, Some(running)) => {
+                ("clones of a running cluster", Cluster::of_backup(running))
+            }
+            (2 | 3, Some(backup), _) => ("old copies of directories", Cluster::of_backup(backup)),
+            (4, Some(mut backup), Some(running)) => {
+                for (old, new) in backup.directories.iter_mut().zip(running.directories) {
+                    old.progress = new.progress;
+                }
+                ("old copies over newer directories", Cluster::of_backup(backup))
+            }
+            (5, Some(backup), _) => {
+                let store = revive(&backup.entries[backup.entries.len() - 1].view);
+                (
+                    "restores of old snapshots",
+                    Cluster::restored(store, members, truth, &mut self.rng),
+                )
+            }
+            (6, ..) => match restore_any(&self.bucket, &mut self.rng) {
+                Some(store) => (
+                    "restores from the bucket",
+                    Cluster::restored(store, members, truth, &mut self.rng),
+                ),
+                None => ("empty clusters", Cluster::empty(members, truth, &mut self.rng)),
+            },
+            _ => ("empty clusters", Cluster::empty(members, truth, &mut self.rng)),
+        };
+        self.report.add(event, 1);
+        let is_full = self.is_directory || self.clusters.len() == CLUSTERS_MAX;
+        if !self.clusters.is_empty() && (is_full || self.rng.bool()) {
+            self.clusters.swap_remove(self.rng.usize(..self.clusters.len()));
+        }
+        self.clusters.push(cluster);
+        let place = self.clusters.len() - 1;
+        for member in 0..self.clusters[place].members.len() {
+            self.start(place, member);
+            // The first step sees the data that the directory has.
+            self.step(place, member, false);
+        }
+    }
+
+    fn time(&self, cluster: usize, member: usize) -> Time {
+        Time(EPOCH + self.now.as_millis() as u64 + self.clusters[cluster].members[member].skew)
+    }
+
+    fn start(&mut self, place: usize, number: usize) {
+        let member = &mut self.clusters[place].members[number];
+        let directory = member.directory;
+        let settings = Settings {
+            progress: directory.progress,
+            seed: self.rng.u64(..),
+            ..self.settings.clone()
+        };
+        member.agent = Some(Agent::start(&self.bucket, settings, self.keys, self.canary));
+        member.skew = self.rng.u64(..500);
+        member.deposed_until = Duration::ZERO;
+        let time = self.time(place, number);
+        for entry in directory.first..=directory.applied {
+            self.clusters[place].pass(number, entry, time);
+        }
+        self.report.add("starts", 1);
+    }
+
+    fn disturb(&mut self, place: usize) -> Result<(), Violation> {
+        let cluster = &mut self.clusters[place];
+        let number = self.rng.usize(..cluster.members.len());
+        let is_up = cluster.members[number].agent.is_some();
+        match self.rng.u8(..40) {
+            0..20 if !is_up => {
+                self.start(place, number);
+                self.step(place, number, false);
+            }
+            0 | 1 => self.end(place, number, false)?,
+            2 | 3 => self.end(place, number, true)?,
+            4..7 if cluster.members.len() > 1 => {
+                if let Some(leader) = cluster.leader.take() {
+                    cluster.members[leader].deposed_until =
+                        self.now + PATIENCE.mul_f64(self.rng.f64());
+                }
+            }
+            7..10 => self.backups.push(cluster.backup()),
+            10 => {
+                let directory = &mut cluster.members[number].directory;
+                directory.first = self.rng.usize(directory.first..=directory.applied + 1);
+            }
+            11 if cluster.leader.is_some() && self.rng.bool() => {
+                cluster.identify(&mut self.checks.truth, &mut self.rng);
+                self.report.add("timelines begun by an entry", 1);
+            }
+            12 if !self.is_directory => self.keys = self.rng.u32(..3),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Stops a member that is up, or kills it within a step.
+    fn end(&mut self, place: usize, number: usize, is_orderly: bool) -> Result<(), Violation> {
+        let member = &mut self.clusters[place].members[number];
+        let former = member.directory.progress;
+        if let Some(agent) = &mut member.agent
+            && !is_orderly
+        {
+            agent.kill_after(self.rng.u32(..4));
+        }
+        self.step(place, number, is_orderly);
+        self.check(place, number)?;
+        let cluster = &mut self.clusters[place];
+        cluster.members[number].agent = None;
+        if !is_orderly {
+            cluster.members[number].directory.progress = former;
+        }
+        cluster.leader.take_if(|leader| *leader == number);
+        self.report.add(if is_orderly { "stops" } else { "kills" }, 1);
+        Ok(())
+    }
+
+    /// Elects a leader if the cluster has none, and commits requests.
+    fn serve(&mut self, place: usize) {
+        let cluster = &mut self.clusters[place];
+        let truth = &mut self.checks.truth;
+        if cluster.leader.is_none() {
+            let can_lead = |number: &usize| {
+                let member = &cluster.members[*number];
+                member.agent.is_some() && member.deposed_until <= self.now
+            };
+            let candidates: Vec<usize> = (0..cluster.members.len()).filter(can_lead).collect();
+            let leader = self.rng.choice(candidates);
+            if leader.is_none() && self.rng.u8(..4) > 0 {
+                return;
+            }
+            cluster.elect(leader, truth, &mut self.rng);
+            self.report.add("elections", 1);
+        }
+        for _ in 0..[0, 0, 1, 1, 3][self.rng.usize(..5)] {
+            cluster.write(truth, &mut self.rng);
+        }
+    }
+
+    fn step_all(&mut self, place: usize, is_calm: bool) -> Result<(), Violation> {
+        for number in 0..self.clusters[place].members.len() {
+            let cluster = &self.clusters[place];
+            if cluster.members[number].agent.is_none() {
+                continue;
+            }
+            let is_cut_off = self.now < cluster.members[number].deposed_until;
+            if !is_cut_off && (is_calm || cluster.leader == Some(number) || self.rng.u8(..4) > 0) {
+                self.catch_up(place, number);
+            }
+            while self.step(place, number, false) && (is_calm || self.rng.u8(..4) > 0) {
+                self.check(place, number)?;
+            }
+            self.check(place, number)?;
+        }
+        Ok(())
+    }
+
+    /// Applies the committed entries, or installs a snapshot in their place.
+    fn catch_up(&mut self, place: usize, number: usize) {
+        let time = self.time(place, number);
+        let cluster = &mut self.clusters[place];
+        let last = cluster.last();
+        let directory = &mut cluster.members[number].directory;
+        let mut next = directory.applied + 1;
+        directory.applied = last;
+        if next + 3 < last && self.rng.u8(..3) == 0 {
+            next = self.rng.usize(next + 1..=last);
+            directory.first = next;
+            self.report.add("snapshots", 1);
+        }
+        for entry in next..=last {
+            cluster.pass(number, entry, time);
+        }
+    }
+
+    /// Runs a step of a member's uploader. True while it has a base to upload.
+    fn step(&mut self, place: usize, number: usize, is_ending: bool) -> bool {
+        let time = self.time(place, number);
+        let cluster = &mut self.clusters[place];
+        let role = cluster.role(number, self.now);
+        let member = &mut cluster.members[number];
+        let Some(agent) = &mut member.agent else { return false };
+        let view = cluster.entries[member.directory.applied].view.clone();
+        let has_base = agent.step(&Seen { view, role, time, now: self.now, is_ending });
+        member.directory.progress = agent.progress();
+        has_base
+    }
+
+    fn check(&mut self, place: usize, number: usize) -> Result<(), Violation> {
+        let cluster = &self.clusters[place];
+        let member = &cluster.members[number];
+        let Some(agent) = &member.agent else { return Ok(()) };
+        self.checks.after_step(&self.bucket, agent, cluster.entries[member.directory.applied].state)
+    }
+
+    /// Ends the faults and the writes. Each leader's metrics must then reach its last entry.
+    fn calm_down(&mut self) -> Result<(), Violation> {
+        self.bucket.set_faults(Faults::default());
+        self.pass_time(PATIENCE);
+        for place in 0..self.clusters.len() {
+            for number in 0..self.clusters[place].members.len() {
+                if self.clusters[place].members[number].agent.is_none() {
+                    self.start(place, number);
+                }
+            }
+            self.serve(place);
+        }
+        let mut has_settled = false;
+        for moment in 0..CALM_MOMENTS {
+            self.pass_time(Duration::from_secs(4));
+            (0..self.clusters.len()).try_for_each(|place| self.step_all(place, true))?;
+            has_settled = self.clusters.iter().all(|cluster| self.is_archived(cluster));
+            // Go on for more than a minute, so that the checkers see whether all losses are noticed.
+            if has_settled && moment > 16 {
+                break;
+            }
+        }
+        let what = "a cluster's last entry does not get into the bucket".to_owned();
+        if has_settled { Ok(()) } else { Err(Violation { checker: Checker::Progress, what }) }
+    }
+
+    fn is_archived(&self, cluster: &Cluster) -> bool {
+        let last = cluster.entries[cluster.last()].view.applied();
+        let leader =
+            (0..cluster.members.len()).find(|it| cluster.role(*it, self.now) == Role::Leader);
+        let claim = leader.and_then(|leader| cluster.members[leader].agent.as_ref()?.claim());
+        claim.is_some_and(|claim| claim.end.index == last)
+    }
+}
+
+/// Restores the moment of a random object, if the bucket has all that this needs.
+fn restore_any(bucket: &MemoryBucket, rng: &mut Rng) -> Option<Store> {
+    let files = bucket.files();
+    let (piece, _) = rng.choice(&files)?.clone();
+    let source = Source::in_memory(files).with_timeline(Some(piece.series.to_string()));
+    let restored = block_on(restore(&source, Target::Time(piece.end.time), MemoryDisk::new(512)));
+    Some(restored.ok()?.store)
+}
