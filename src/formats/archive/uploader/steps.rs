@@ -120,9 +120,10 @@ impl Uploader {
 
     /// Ends the uploads of a member that stops. `seen` is that of the last step.
     pub fn close(mut self, seen: &Seen) {
-        let is_complete = self.restorable.is_some_and(|it| it.end.index >= seen.view.applied());
-        let has_entries = seen.view.applied() > Index(0);
-        if !is_complete && has_entries && (self.uploads(seen.role) || self.proven.is_some()) {
+        let is_complete =
+            self.restorable.map_or(Index(0), |it| it.end.index) >= seen.view.applied();
+        // A follower that lags cannot tell what the newest files have.
+        if !is_complete && (self.uploads(seen.role) || self.status.is_failing.load(Relaxed)) {
             let revision = self.restorable.map_or(0, |it| it.end.revision.0);
             tracing::warn!(revision, "the last entries are not archived");
         }
@@ -210,7 +211,6 @@ impl Uploader {
             return;
         };
         self.schedule.record_error(&self.settings, now);
-        self.removals.clear();
         self.base.take_if(|base| base.is_lost(now));
         if !self.status.is_failing.swap(true, Relaxed) {
             tracing::warn!(
@@ -221,14 +221,14 @@ impl Uploader {
 
     fn synchronize(&mut self, seen: &Seen, work: Work) -> Result<(), Error> {
         self.schedule.record(work, &self.settings, seen.now);
-        let place = self.list(seen, work)?;
+        let place = self.list(seen, work).inspect_err(|_| self.removals.clear())?;
         let uploaded = self.upload(seen, place, work);
         self.report(seen);
-        uploaded?;
+        // Files expire even if the upload has failed: the disk may be full.
         if work.checks && self.uploads(seen.role) {
             self.plan_removals(seen);
         }
-        Ok(())
+        uploaded
     }
 
     /// Lists as much of the archive as `work` needs, and finds the place to continue.

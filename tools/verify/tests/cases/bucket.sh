@@ -81,13 +81,12 @@ kill -9 "${members[@]}"
 wait "${members[@]}" 2>/dev/null
 rm -r "$T"/m[012]
 
-# Members that come back empty do not hide the backup, even when their revision has passed it.
+# Members that come back empty do not hide the backup.
 for n in 0 1 2; do start_member $n; done
-eventually grep -qs 'data that this cluster has lost' "$T"/m?.log || wrong "an empty cluster is not refused"
-for n in $(seq 20); do put empty "$n"; done
+eventually grep -qs 'cannot archive as part of' "$T"/m?.log || wrong "an empty cluster does not warn"
 kill "${members[@]}"
 wait "${members[@]}"
-[ "$(urdutl archive list $URL | wc -l)" = 1 ] || wrong "an empty cluster has uploaded"
+urdutl archive list $URL | grep -q '(empty)$' || wrong "the empty cluster has no timeline: $(urdutl archive list $URL)"
 rm -r "$T"/m[012]
 
 # A restore that cannot be whole says why, and leaves nothing.
@@ -100,7 +99,8 @@ refused() {
 refused 'private key'
 refused 'has no key for it' --restore-identity "$T/other"
 AWS_SECRET_ACCESS_KEY=wrong refused 403 --restore-identity "$T/key"
-name=$(objects log | tail -n 2 | head -n 1)
+default=$(urdutl archive list $URL | awk '/\(default\)$/ { print $2 }')
+name=$(objects log | grep -- "$default" | tail -n 2 | head -n 1)
 s3 "/$name" >"$T/object"
 head -c -20 "$T/object" | s3 "/$name" -X PUT --data-binary @- -H 'content-type: application/octet-stream'
 refused "${name#prod/}" --restore-identity "$T/key"

@@ -131,13 +131,9 @@ fn main() -> ExitCode {
         eprintln!("seed {}:", SEED.get());
         usual(info);
     }));
-    let threads = match arguments.threads {
-        0 => thread::available_parallelism().map_or(1, usize::from),
-        threads => threads,
-    };
     if arguments.disasters {
         let seeds = arguments.seed..arguments.seed.saturating_add(arguments.seeds);
-        return disasters::run(seeds, arguments.bug, threads);
+        return disasters::run(seeds, arguments.bug, arguments.threads());
     }
 
     let begin = Instant::now();

@@ -1,10 +1,12 @@
 //! Writes archives and restores from them: every revision, gaps, restarts, damage, retention.
 
+mod timelines;
+
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_lite::future::block_on;
 use urd_base::ids::{ClusterId, Index, MemberId, Revision, Term};
@@ -16,14 +18,14 @@ use urd_store::Store;
 use urd_store::command::{Batch, BatchBuilder, Command, LeaseExpiry};
 use urd_wal::disk::memory::MemoryDisk;
 
-use super::catalogue::{Catalogue, Kind, Moment, NotArchived, Piece, Target};
+use super::Status;
+use super::catalogue::{Catalogue, Kind, Link, Moment, NotArchived, Piece, SeriesId, Target};
+use super::choice::choose;
 use super::directory::Directory;
-use super::file::{Owner, Record};
-use super::queue::Needed;
+use super::file::Owner;
 use super::restore::{RestoreError, Restored, restore};
 use super::time::Time;
-use super::writer::Writer;
-use super::{Options, Status};
+use super::uploader::{Applied, Role, Seen, Settings, Sizes, Uploader};
 
 const OWNER: Owner = Owner { cluster: ClusterId(1), member: MemberId(2) };
 /// Milliseconds between two entries.
@@ -39,14 +41,21 @@ struct Lab {
     states: Vec<(u32, i64)>,
     /// The revision and the time after each entry.
     times: Vec<(Time, Revision)>,
-    writer: Writer,
+    uploader: Uploader,
     status: Arc<Status>,
-    records: Vec<Record>,
+    records: Vec<Applied>,
 }
 
-fn options(directory: &Path) -> Options {
-    let (interval, retention) = (Duration::ZERO, Duration::ZERO);
-    Options { directory: directory.to_owned(), interval, retention }
+fn settings(seed: u64) -> Settings {
+    Settings {
+        interval: Duration::ZERO,
+        retention: Duration::ZERO,
+        cluster: OWNER.cluster,
+        patience: Duration::ZERO,
+        progress: None,
+        seed,
+        sizes: Sizes::default(),
+    }
 }
 
 fn state(store: &mut Store) -> (u32, i64) {
@@ -56,7 +65,7 @@ fn state(store: &mut Store) -> (u32, i64) {
 
 impl Lab {
     fn new(directory: &Path, seed: u64) -> Self {
-        let (writer, status) = Self::open(directory);
+        let (uploader, status) = Self::open(directory, settings(seed));
         let mut reference = Store::new();
         Self {
             rng: fastrand::Rng::with_seed(seed),
@@ -64,16 +73,25 @@ impl Lab {
             states: vec![state(&mut reference)],
             reference,
             times: Vec::new(),
-            writer,
+            uploader,
             status,
             records: Vec::new(),
         }
     }
 
-    fn open(directory: &Path) -> (Writer, Arc<Status>) {
+    fn open(directory: &Path, settings: Settings) -> (Uploader, Arc<Status>) {
         let status = Arc::new(Status::default());
         let opened = Directory::open(directory, OWNER).unwrap();
-        (Writer::new(opened, options(directory), Arc::clone(&status), Needed::default()), status)
+        (Uploader::new(settings, Box::new(opened), Arc::clone(&status)), status)
+    }
+
+    fn restart(&mut self, directory: &Path, settings: Settings) {
+        let progress = self.uploader.progress().copied();
+        // The former uploader must unlock the directory first.
+        self.uploader = Self::open(tempfile::tempdir().unwrap().path(), settings.clone()).0;
+        let (uploader, status) = Self::open(directory, Settings { progress, ..settings });
+        self.uploader = uploader;
+        self.status = status;
     }
 
     fn command(&mut self) -> Command {
@@ -130,15 +148,17 @@ impl Lab {
         let (revision, time) = (self.store.revision(), Time(index.0 * STEP));
         assert_eq!(revision, self.reference.revision());
         self.times.push((time, revision));
-        self.records.push(Record { moment: Moment { index, revision, time }, term, batch });
+        let proposal = self.rng.u64(..).to_le_bytes();
+        self.records.push(Applied::new(Moment { index, revision, time }, term, &proposal, batch));
     }
 
     /// Archives all new entries.
     fn archive(&mut self) {
         let view = self.store.publish();
         let time = Time(view.applied().0 * STEP);
-        self.writer.add_applied(&view, time, std::mem::take(&mut self.records), Instant::now());
-        while self.writer.write_base(Instant::now()) {}
+        let now = Duration::from_millis(time.0);
+        let seen = Seen { view, role: Role::Leader, time, now, is_ending: false };
+        while self.uploader.step(&seen, std::mem::take(&mut self.records)) {}
     }
 
     fn run(&mut self, entries: usize) {
@@ -202,7 +222,7 @@ fn a_gap_ends_with_a_new_base() {
         lab.entry();
     }
     lab.records.drain(3..10);
-    let reached = lab.records[2].moment.revision.0;
+    let reached = lab.records[2].record.moment.revision.0;
     lab.run(40);
     assert_eq!(lab.status.gaps.load(Relaxed), 1);
     assert!(!lab.status.is_failing.load(Relaxed));
@@ -238,48 +258,58 @@ fn a_restarted_member_continues_the_archive() {
     let mut lab = Lab::new(directory.path(), 4);
     lab.run(30);
     for _ in 0..5 {
-        // The member replays entries that the archive already has.
-        let replayed = lab.times.len() - 10;
-        let archived = Catalogue::read(directory.path()).unwrap().pieces().to_vec();
-        drop(std::mem::replace(&mut lab.writer, Lab::open(tempfile::tempdir().unwrap().path()).0));
-        lab.writer = Lab::open(directory.path()).0;
+        let archived: Vec<Piece> =
+            Catalogue::read(directory.path()).unwrap().pieces().copied().collect();
+        lab.restart(directory.path(), settings(4));
         for _ in 0..10 {
             lab.entry();
         }
-        let (index, revision) = (Index(replayed as u64 + 1), lab.times[replayed].1);
-        let moment = Moment { index, revision, time: Time::now() };
-        let batch = BatchBuilder::default().finish();
-        lab.records.insert(0, Record { moment, term: Term(1), batch });
         lab.run(5);
-        let pieces = Catalogue::read(directory.path()).unwrap().pieces().to_vec();
+        let pieces =
+            Catalogue::read(directory.path()).unwrap().pieces().copied().collect::<Vec<_>>();
         assert!(archived.iter().all(|piece| pieces.contains(piece)));
     }
     let catalogue = Catalogue::read(directory.path()).unwrap();
     let is_base = |piece: &&Piece| piece.kind == Kind::Base;
-    assert_eq!(catalogue.pieces().iter().filter(is_base).count(), 1);
+    assert_eq!(catalogue.pieces().filter(is_base).count(), 1);
     assert_eq!(catalogue.spans().len(), 1);
     let middle = lab.store.revision().0 / 2;
     lab.check(directory.path(), middle);
 }
 
 #[test]
-fn another_history_begins_a_new_timeline() {
+fn other_entries_begin_a_new_series() {
     let directory = tempfile::tempdir().unwrap();
     let mut lab = Lab::new(directory.path(), 5);
     lab.run(30);
     drop(lab);
-    // The member's disk was restored to an older state, and the member continues in a later term.
+    // Another cluster has the same indexes and terms, and more entries.
     let mut lab = Lab::new(directory.path(), 6);
-    for _ in 0..20 {
+    for _ in 0..40 {
         lab.entry();
     }
-    lab.records.clear();
-    lab.entry();
-    lab.records[0].term = Term(2);
     lab.run(30);
-    let spans = Catalogue::read(directory.path()).unwrap().spans();
-    assert_eq!(spans.iter().map(|span| span.timeline()).collect::<Vec<_>>(), [1, 2]);
+    let catalogue = Catalogue::read(directory.path()).unwrap();
+    let ends: Vec<u64> = catalogue.spans().iter().map(|span| span.end().index.0).collect();
+    assert_eq!((catalogue.series().len(), ends), (2, vec![30, 70]));
     lab.check(directory.path(), lab.store.revision().0);
+}
+
+#[test]
+fn a_vanished_base_is_replaced() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut lab = Lab::new(directory.path(), 9);
+    lab.run(30);
+    let catalogue = Catalogue::read(directory.path()).unwrap();
+    let base = catalogue.pieces().find(|piece| piece.kind == Kind::Base).unwrap();
+    fs::remove_file(directory.path().join(base.name())).unwrap();
+    assert!(restored(directory.path(), Target::Newest).is_err());
+    lab.run(300);
+    assert_eq!(
+        restored(directory.path(), Target::Newest).unwrap().moment.index,
+        lab.store.applied()
+    );
+    assert_eq!(Catalogue::read(directory.path()).unwrap().series().len(), 1);
 }
 
 #[test]
@@ -287,7 +317,7 @@ fn damage_is_reported_without_a_panic() {
     let directory = tempfile::tempdir().unwrap();
     let mut lab = Lab::new(directory.path(), 7);
     lab.run(30);
-    let pieces = Catalogue::read(directory.path()).unwrap().pieces().to_vec();
+    let pieces = Catalogue::read(directory.path()).unwrap().pieces().copied().collect::<Vec<_>>();
     let logs = pieces.iter().filter(|piece| piece.kind == Kind::Log).count();
     assert!(logs > 2 && logs < pieces.len());
     let mut rng = fastrand::Rng::with_seed(1);
@@ -317,7 +347,7 @@ fn damage_is_reported_without_a_panic() {
 fn a_newer_format_is_reported() {
     let directory = tempfile::tempdir().unwrap();
     Lab::new(directory.path(), 8).run(5);
-    let pieces = Catalogue::read(directory.path()).unwrap().pieces().to_vec();
+    let pieces = Catalogue::read(directory.path()).unwrap().pieces().copied().collect::<Vec<_>>();
     let path = directory.path().join(pieces[0].name());
     let mut bytes = fs::read(&path).unwrap();
     bytes[8] = 9;
@@ -329,7 +359,7 @@ fn a_newer_format_is_reported() {
 fn piece(kind: Kind, first: u64, last: u64) -> Piece {
     let time = Time(last * 1000);
     let end = Moment { index: Index(last), revision: Revision(last.cast_signed()), time };
-    Piece { timeline: 1, kind, first: Index(first), end }
+    Piece { number: 1, kind, first: Index(first), end, ..Piece::default() }
 }
 
 #[test]
@@ -339,11 +369,15 @@ fn names_are_read_back() {
     }
     let name = piece(Kind::Log, 8, 9).name();
     for wrong in ["", "a.log", &name[1..], &name.replace("-000000000008", "-000000000010")] {
-        assert!(
-            Piece::parse(wrong).is_none_or(|it| it.timeline == 1 && it.first == Index(8)),
-            "{wrong}"
-        );
+        assert_eq!(Piece::parse(wrong), None, "{wrong}");
     }
+    let series = SeriesId::of(None, 0xab);
+    let linked =
+        Piece { series, number: 0, link: Link(6), before: Link(4), ..piece(Kind::Log, 8, 9) };
+    let expected = "0000000000000000-0000000000000001-000000ab-000000000009-9-19700101T000009.000Z-0-\
+                    0000000000000006-8-0-u-0000000000000004.log";
+    assert_eq!(linked.name(), expected);
+    assert_eq!(Piece::parse(expected), Some(linked));
     assert_eq!(Piece::parse(&format!("{name}.new")), None);
     assert_eq!(Piece::parse(&name.replace(".log", ".base")), None);
 }
@@ -358,9 +392,13 @@ fn a_missing_file_is_not_taken_for_the_end() {
     ];
     for missing in 1..all.len() {
         let catalogue: Catalogue = all.into_iter().filter(|piece| *piece != all[missing]).collect();
-        let (plan, reached) = (|target| catalogue.plan(target, Some(all[3])), all[missing - 1].end);
+        let (plan, reached) =
+            (|target| choose(&catalogue, None)?.plan(target, Some(all[3])), all[missing - 1].end);
         for target in [Target::Newest, Target::Time(Time(reached.time.0 + 1))] {
-            assert_eq!(plan(target), Err(NotArchived::Incomplete { reached, newest: all[3] }));
+            assert_eq!(
+                plan(target),
+                Err(NotArchived::Incomplete { reached, newest: Box::new(all[3]) })
+            );
         }
         assert!(
             plan(Target::Time(reached.time)).is_ok()
@@ -370,37 +408,32 @@ fn a_missing_file_is_not_taken_for_the_end() {
     }
 
     // A second timeline lacks its first log, or its base. The first one has the same revisions, with other data.
-    let second = all.map(|piece| Piece { timeline: 2, ..piece });
+    let second = all.map(|piece| Piece { number: 2, ..piece });
     for left in [[second[0], second[2]], [second[1], second[2]]] {
         let catalogue: Catalogue = all.into_iter().chain(left).collect();
+        let catalogue = choose(&catalogue, None).unwrap();
         assert!(catalogue.plan(Target::Newest, None).is_err());
         assert!(catalogue.plan(Target::Revision(Revision(5)), None).is_err());
     }
 }
 
 #[test]
-fn pieces_needed_for_the_retention_are_kept() {
-    let all: Catalogue = (0..10_u64)
-        .flat_map(|n| {
-            let log = piece(Kind::Log, n * 10 + 1, n * 10 + 10);
-            std::iter::once(log)
-                .chain((n % 3 == 0).then(|| piece(Kind::Base, n * 10 + 5, n * 10 + 5)))
-        })
-        .collect();
-    // Bases at 5, 35, 65 and 95 seconds.
-    let left = |now: u64, retention: u64| {
-        let mut catalogue = all.clone();
-        let retention = Duration::from_secs(retention);
-        let expired = catalogue.expired(Time(now * 1000), retention, None);
-        catalogue.remove(&expired);
-        let first = catalogue.spans()[0].begin().index.0;
-        assert!(catalogue.pieces()[0].end.index.0 >= first, "no log before the first base");
-        first
-    };
-    assert_eq!(left(100, 0), 5);
-    assert_eq!(left(100, 99), 5);
-    assert_eq!(left(100, 66), 5, "second 34 may be restored");
-    assert_eq!(left(100, 65), 35);
-    assert_eq!(left(100, 1), 95);
-    assert_eq!(left(1_000_000, 1), 95, "the newest state stays");
+fn files_expire_only_when_no_moment_of_the_retention_needs_them() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut lab = Lab::new(directory.path(), 10);
+    let retention = 20 * STEP;
+    lab.restart(
+        directory.path(),
+        Settings { retention: Duration::from_millis(retention), ..settings(10) },
+    );
+    lab.run(40);
+    for _ in 0..10 {
+        lab.run(15);
+        let now = lab.store.applied().0 * STEP;
+        let spans = Catalogue::read(directory.path()).unwrap().spans();
+        let [span] = &spans[..] else { panic!("{spans:?}") };
+        assert!(span.begin().time.0 <= now - retention, "{span:?}");
+        assert!(span.begin().time.0 + 5 * retention > now, "{span:?}");
+        restored(directory.path(), Target::Time(Time(now - retention))).unwrap();
+    }
 }

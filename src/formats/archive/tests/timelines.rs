@@ -1,0 +1,111 @@
+//! Which timeline a restore takes, judged by the names of the files.
+
+use urd_base::history::{Origin, Timeline};
+use urd_base::ids::{Index, Revision};
+
+use crate::archive::catalogue::{
+    Catalogue, Descent, Kind, Link, Moment, NotArchived, Piece, SeriesId, Standing, Target, UNNAMED,
+};
+use crate::archive::choice::choose;
+use crate::archive::time::Time;
+
+/// A base at `since`, and a log up to `until`. Both numbers are indexes, revisions and times.
+fn series(timeline: u64, parent: u64, since: u64, until: u64, standing: Standing) -> Vec<Piece> {
+    let series = SeriesId { origin: Origin(1), timeline: Timeline(timeline), number: since as u32 };
+    let end =
+        |at: u64| Moment { index: Index(at), revision: Revision(at.cast_signed()), time: Time(at) };
+    let common = Piece { series, standing, ..Piece::default() };
+    let descent =
+        Descent { parent: Timeline::unless_zero(parent), since: Time(since), ..Descent::default() };
+    let base = Piece {
+        kind: Kind::Base,
+        first: Index(since),
+        end: end(since),
+        link: Link(2),
+        descent,
+        ..common
+    };
+    vec![
+        base,
+        Piece {
+            first: Index(since + 1),
+            end: end(until),
+            before: Link(2),
+            link: Link(4),
+            ..common
+        },
+    ]
+}
+
+fn used(timeline: u64, parent: u64, since: u64, until: u64) -> Vec<Piece> {
+    series(timeline, parent, since, until, Standing::Used)
+}
+
+/// The last index that a restore reaches, or the number of timelines that it offers.
+fn newest(all: &[Vec<Piece>], name: Option<&str>) -> Result<u64, usize> {
+    let catalogue: Catalogue = all.concat().into_iter().collect();
+    match choose(&catalogue, name).and_then(|choice| choice.plan(Target::Newest, None)) {
+        Ok((base, logs)) => Ok(logs.last().unwrap_or(&base).end.index.0),
+        Err(NotArchived::NeedsName { timelines, .. }) => Err(timelines.len()),
+        Err(error) => panic!("{error}"),
+    }
+}
+
+#[test]
+fn a_restore_takes_the_newest_descendant_or_asks() {
+    let first = || used(10, 0, 1, 9);
+    let unused = |timeline, parent| series(timeline, parent, 11, 19, Standing::Unused);
+    let empty = |timeline, since| series(timeline, 0, since, since + 8, Standing::Empty);
+    for (case, all, expected) in [
+        ("a child", vec![first(), used(20, 10, 11, 19)], Ok(19)),
+        ("a grandchild", vec![first(), unused(20, 10), used(30, 20, 21, 29)], Ok(29)),
+        ("a rollback", vec![first(), used(10, 0, 11, 19)], Ok(19)),
+        ("a child without writes", vec![first(), unused(20, 10)], Ok(9)),
+        ("another cluster without writes", vec![first(), unused(20, 0)], Ok(9)),
+        ("an empty cluster", vec![first(), empty(20, 11)], Ok(9)),
+        ("only empty clusters", vec![empty(10, 1), empty(20, 11)], Ok(19)),
+        ("another cluster", vec![first(), used(20, 0, 11, 19)], Err(2)),
+        ("two children", vec![first(), used(20, 10, 11, 19), used(30, 10, 21, 29)], Err(2)),
+        ("the parent went on", vec![used(10, 0, 1, 15), used(20, 10, 11, 19)], Err(2)),
+        ("a clone", vec![used(10, 0, 1, 15), used(10, 0, 11, 19)], Err(2)),
+        ("a rollback without its base", vec![first(), used(10, 0, 11, 19).split_off(1)], Err(1)),
+    ] {
+        assert_eq!(newest(&all, None), expected, "{case}");
+    }
+}
+
+#[test]
+fn a_name_chooses_a_timeline() {
+    let all = [used(10, 0, 1, 9), used(10, 0, 11, 19), series(20, 0, 21, 29, Standing::Empty)];
+    assert_eq!(newest(&all, Some("0000000000000014")), Ok(29));
+    assert_eq!(newest(&all, Some("000000000000000a")), Ok(19));
+    assert_eq!(newest(&all, Some("000000000000000a-00000001")), Ok(9));
+    assert_eq!(newest(&all, Some("000000000000000a-00000001-0000000000000002")), Ok(1));
+    assert_eq!(newest(&all, Some("other")), Err(3));
+}
+
+#[test]
+fn a_moment_before_the_branch_comes_from_the_parent() {
+    let catalogue: Catalogue =
+        [used(10, 0, 1, 9), used(20, 10, 11, 19)].concat().into_iter().collect();
+    let choice = choose(&catalogue, None).unwrap();
+    let timeline = |target| choice.plan(target, None).ok().map(|(base, _)| base.series.timeline.0);
+    assert_eq!([5, 10, 15].map(|at| timeline(Target::Time(Time(at)))), [Some(10), None, Some(20)]);
+    assert_eq!(
+        [5, 10, 15].map(|at| timeline(Target::Revision(Revision(at)))),
+        [Some(10), None, Some(20)]
+    );
+}
+
+#[test]
+fn during_an_upgrade_the_release_with_the_later_entry_counts() {
+    let rename = |pieces: Vec<Piece>, series, number| -> Vec<Piece> {
+        pieces.into_iter().map(|piece| Piece { series, number, ..piece }).collect()
+    };
+    let numbered = |until| rename(used(10, 0, 1, until), SeriesId::NUMBERED, 1);
+    let unnamed = || rename(used(10, UNNAMED.0, 11, 19), SeriesId::of(None, 5), 0);
+    assert_eq!(newest(&[numbered(15), unnamed()], None), Ok(19));
+    assert_eq!(newest(&[numbered(25), unnamed()], None), Ok(25));
+    assert_eq!(newest(&[numbered(25), unnamed(), used(20, UNNAMED.0, 31, 39)], None), Ok(39));
+    assert_eq!(newest(&[numbered(25), used(20, 0, 31, 39)], None), Err(2));
+}
