@@ -1,9 +1,9 @@
 //! The link of an entry: a number that shows whether two members have the same log up to that entry.
 //!
 //! Two copies of a data directory have the same timeline, and use the same indexes and terms for different entries. But each
-//! proposal has an id with a random number of the process that made it, and that process belongs to one copy. So members that have
-//! the same proposal at an index have the same log up to there. The link is a hash of that id and of the entry. An entry without
-//! a proposal, such as a leader's first one, has a hash of the link before it instead.
+//! proposal has an id with a random number of the process that made it, and that process belongs to one copy. So members that
+//! have the same proposal at an index have the same log up to there. The link is a hash of that id and of the entry. An entry
+//! without a proposal, such as a leader's first one, has a hash of the link before it instead.
 //!
 //! A copy of a running process, as in a snapshot of a VM's memory, repeats the ids. Then only the entry's bytes differ.
 

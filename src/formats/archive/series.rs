@@ -268,8 +268,8 @@ impl Series {
         }
     }
 
-    /// The highest [`Piece::number`] whose files span `revision`, even if some are missing: files with lower numbers have other data
-    /// at that revision.
+    /// The highest [`Piece::number`] whose files span `revision`, even if some are missing: files with lower numbers have other
+    /// data at that revision.
     fn number_of(&self, revision: Revision) -> Option<u64> {
         let mut numbers = self.pieces.chunk_by(|one, other| one.number == other.number);
         let found = numbers.rfind(|pieces| {

@@ -1,4 +1,4 @@
-//! Decides which files a member removes. They are all of the series that it continues, and of its own past.
+//! Decides which files a member removes. They all belong to the series that it continues, and have entries that it has applied.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

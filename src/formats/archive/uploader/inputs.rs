@@ -21,8 +21,8 @@ pub struct Settings {
     pub cluster: ClusterId,
     /// The longest time for which a member that has lost its leadership may still believe that it leads.
     pub patience: Duration,
-    /// The newest file that this member knew to be its own when it last ran ([`Uploader::progress`](super::Uploader::progress)). A
-    /// numbered one shows that the numbered files are this cluster's.
+    /// The newest file that this member knew to be its own when it last ran ([`Uploader::progress`](super::Uploader::progress)).
+    /// A numbered one shows that the numbered files are this cluster's.
     pub progress: Option<Piece>,
     /// A random number, from which the ids of new series are drawn.
     pub seed: u64,

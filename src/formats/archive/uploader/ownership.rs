@@ -71,7 +71,8 @@ impl Evidence<'_> {
         self.related(catalogue).into_iter().filter_map(newest).max_by_key(|piece| piece.end.index)
     }
 
-    /// Only the end of a series is continued. If the series has gone past the member's own file, another copy of the data uses it.
+    /// Only the end of a series is continued. If the series has gone past the member's own file, another copy of the data uses
+    /// it.
     pub(super) fn place_in(&self, series: &Series) -> Place {
         let end = series.newest().end.index;
         let mut ends = series.pieces().iter().rev().take_while(|piece| piece.end.index == end);

@@ -185,7 +185,7 @@ impl Uploader {
                 && view.members().log().is_some_and(|it| it.is_late));
         let is_applied = progress.end.index <= view.applied() && progress.term <= view.term();
         let link = self.backlog.link(progress.end.index);
-        if has_timeline && is_applied && !link.is_some_and(|link| link.contradicts(progress.link)) {
+        if has_timeline && is_applied && link.is_none_or(|link| !link.contradicts(progress.link)) {
             self.backlog.assume(progress.end.index, progress.link);
             self.proven = Some(progress);
         }
@@ -314,7 +314,8 @@ impl Uploader {
                 self.begin_series(seen)
             }
             Place::Behind if seen.role == Role::Leader => {
-                // A leader has all entries. Either it has lost its leadership and learns that soon, or its data are an older copy.
+                // A leader has all entries. Either it has lost its leadership and learns that soon, or its data are an older
+                // copy.
                 let since = behind_since.unwrap_or(seen.now);
                 if seen.view.members().len() == 1 || seen.now >= since + self.settings.patience {
                     self.inventory.list(&mut *self.storage, Scope::All)?;

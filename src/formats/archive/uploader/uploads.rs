@@ -150,8 +150,8 @@ impl Uploader {
         Ok(())
     }
 
-    /// Uploads the entries after `newest`, and returns the last file. Entries after the member's view wait, because they may begin
-    /// another timeline.
+    /// Uploads the entries after `newest`, and returns the last file. Entries after the member's view wait, because they may
+    /// begin another timeline.
     pub(super) fn upload_logs(&mut self, seen: &Seen, mut newest: Piece) -> Result<Piece, Error> {
         while let Some((piece, bytes)) = self.next_log(seen, &newest) {
             let bytes = self.storage.put(&piece, &bytes)?;

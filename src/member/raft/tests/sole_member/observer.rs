@@ -23,10 +23,11 @@ impl ApplyObserver for Recorder {
         index: Index,
         _: Term,
         revision: Option<Revision>,
-        _: &[u8],
+        proposal: &[u8],
         batch: Bytes,
     ) {
-        Batch::decode(batch).unwrap();
+        let has_requests = !Batch::decode(batch).unwrap().commands().is_empty();
+        assert_eq!(proposal.len(), if has_requests { 24 } else { 0 });
         self.seen.borrow_mut().push((index.0, revision.map(|revision| revision.0)));
     }
 
