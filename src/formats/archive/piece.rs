@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! log     SERIES-END-first-KEYS-STANDING-before.log
-//! base    SERIES-END-first-KEYS-STANDING-parent-branch-follows-since.base
+//! base    SERIES-END-first-KEYS-STANDING-before-parent-branch-follows-since.base
 //! SERIES  origin-timeline-number                     hexadecimal
 //! END     index-revision-time-term-link              after the last entry
 //! ```
@@ -158,7 +158,7 @@ pub struct Piece {
     pub term: Term,
     /// The link of the last entry.
     pub link: Link,
-    /// For a log, the link of the file that it continues.
+    /// The link of the file that this one continues. A base has one only after a gap; otherwise it is 0.
     pub before: Link,
     /// A checksum of the public keys for which the file is encrypted, or 0 if it is not encrypted.
     pub keys: u32,
@@ -192,7 +192,10 @@ impl Piece {
             Kind::Base => {
                 let Descent { parent, branch, follows, since } = self.descent;
                 let parent = parent.map_or(0, |parent| parent.0);
-                format!("{common}-{parent:x}-{branch}-{follows:x}-{}.{BASE}", since.compact())
+                format!(
+                    "{common}-{before}-{parent:x}-{branch}-{follows:x}-{}.{BASE}",
+                    since.compact()
+                )
             }
         }
     }
@@ -257,14 +260,12 @@ impl Fields<'_> {
         piece.keys = self.short()?;
         let letter = self.0.next()?;
         piece.standing = Standing::ALL.into_iter().find(|it| it.letter() == letter)?;
-        match kind {
-            Kind::Log => piece.before = Link(self.hexadecimal()?),
-            Kind::Base => {
-                piece.descent.parent = Timeline::unless_zero(self.hexadecimal()?);
-                piece.descent.branch = Index(self.decimal()?);
-                piece.descent.follows = self.short()?;
-                piece.descent.since = self.time()?;
-            }
+        piece.before = Link(self.hexadecimal()?);
+        if kind == Kind::Base {
+            piece.descent.parent = Timeline::unless_zero(self.hexadecimal()?);
+            piece.descent.branch = Index(self.decimal()?);
+            piece.descent.follows = self.short()?;
+            piece.descent.since = self.time()?;
         }
         (series.number != 0).then_some(piece)
     }

@@ -1,82 +1,105 @@
-//! Decides which files a member removes. They all belong to the series that it continues, and have entries that it has applied.
+//! Decides which files a member removes. They all belong to the series that it continues.
+//!
+//! Two copies of a cluster that upload at the same moment may both add to one series. So a span expires only if links lead back
+//! from the member's own entries to its end.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::ownership::Evidence;
+use crate::archive::link::Link;
 use crate::archive::piece::{Kind, Piece};
-use crate::archive::series::{Series, order};
+use crate::archive::series::{Order, Series, order};
 use crate::archive::time::Time;
 
-/// The files of `series` that no restore to a moment of the last `retention` needs, oldest first. Empty unless `newest`, the
-/// member's own file at the end of the series, can be restored.
-pub(super) fn expired(
-    series: &Series,
-    newest: &Piece,
-    evidence: &Evidence<'_>,
-    now: Time,
-    retention: Duration,
-) -> Vec<Piece> {
-    let spans = series.spans();
-    let Some(own) = spans.iter().find(|span| span.newest().link == newest.link) else {
-        return Vec::new();
-    };
-    // A rival has passed the end of some spans. Such an end is a repeated upload, or the last state of another copy of the data.
-    let mut repeated = BTreeSet::new();
-    let mut foreign = BTreeSet::new();
-    let mut own_bases = own.bases.clone();
-    for span in spans.iter().filter(|span| *span != own) {
-        let end = span.newest();
-        match series.rival_of(span) {
-            None => own_bases.extend(&span.bases),
-            Some(rival) if !evidence.is_own(&end) => {
-                let (base, logs) = span.files_from(|_| true);
-                foreign.extend([base, *rival].iter().chain(&logs).map(order));
-            }
-            Some(rival) if own.logs.contains(rival) => {
-                repeated.insert(order(&end));
-            }
-            Some(_) => {}
-        }
-    }
-    let retention = u64::try_from(retention.as_millis()).unwrap_or(u64::MAX);
-    let old = own_bases.iter().filter(|base| base.end.time.0 <= now.0.saturating_sub(retention));
-    let oldest_kept = old.max_by_key(|base| order(base));
-    let is_old = |piece: &Piece| {
-        oldest_kept.is_some_and(|base| match piece.kind {
-            Kind::Log => piece.end.index <= base.end.index,
-            Kind::Base => order(piece) < order(base),
-        })
-    };
-    let is_expired = |piece: &&Piece| {
-        (is_old(piece) || repeated.contains(&order(piece))) && !foreign.contains(&order(piece))
-    };
-    series.pieces().iter().filter(is_expired).copied().collect()
-}
-
 /// Most removals that may fail after one check of the archive.
-const REFUSALS_MAX: usize = 3;
+const REFUSALS_MAX: u64 = 3;
 
 /// The expired files that wait for their removal.
 #[derive(Default)]
 pub(super) struct Removals {
     /// The next one is last.
     waiting: Vec<Piece>,
-    /// Failed removals since no file was left to remove.
-    refusals: usize,
+    /// The expired files whose removal has failed, each with the value of `refusals` after its last attempt.
+    refused: BTreeMap<Order, u64>,
+    /// The links of the own files among those that were last found expired. The files that led to them may be gone by now.
+    own: BTreeSet<Link>,
+    refusals: u64,
+}
+
+/// Expired files, oldest first, and the links of those that are the member's own.
+#[derive(Default)]
+pub(super) struct Expired {
+    pieces: Vec<Piece>,
+    own: BTreeSet<Link>,
 }
 
 impl Removals {
-    /// Replaces the waiting files. Files whose removal was refused come last, so that they do not keep the others.
-    pub(super) fn replace(&mut self, mut expired: Vec<Piece>) {
-        if expired.is_empty() {
-            self.refusals = 0;
-        } else {
-            let refused = self.refusals % expired.len();
-            expired.rotate_left(refused);
-            expired.reverse();
+    /// The files of `series` that no restore to a moment after `old` needs. None expire unless `newest`, the member's own file at
+    /// the end of the series, can be restored.
+    pub(super) fn expired(
+        &self,
+        series: &Series,
+        newest: &Piece,
+        evidence: &Evidence<'_>,
+        old: Time,
+    ) -> Expired {
+        let spans = series.spans();
+        let Some(current) = spans.iter().find(|span| span.newest().link == newest.link) else {
+            return Expired::default();
+        };
+        let own = self.own_links(series, evidence);
+        let mut kept = BTreeSet::new();
+        let mut bases = current.bases.clone();
+        let mut repeated = BTreeSet::new();
+        for span in spans.iter().filter(|span| *span != current) {
+            let end = span.newest();
+            match series.rival_of(span) {
+                _ if !own.contains(&end.link) => {
+                    let (base, logs) = span.files_from(|_| true);
+                    kept.extend([&base].into_iter().chain(&logs).map(order));
+                }
+                Some(rival) if current.logs.contains(rival) => {
+                    repeated.insert(order(&end));
+                }
+                Some(_) => {}
+                None => bases.extend(&span.bases),
+            }
         }
-        self.waiting = expired;
+        let old_bases = bases.iter().filter(|base| base.end.time <= old);
+        let oldest_needed = old_bases.max_by_key(|base| order(base));
+        let is_old = |piece: &Piece| {
+            oldest_needed.is_some_and(|base| match piece.kind {
+                Kind::Log => piece.end.index <= base.end.index,
+                Kind::Base => order(piece) < order(base),
+            })
+        };
+        let is_expired = |piece: &&Piece| {
+            (is_old(piece) || repeated.contains(&order(piece))) && !kept.contains(&order(piece))
+        };
+        let pieces: Vec<Piece> = series.pieces().iter().filter(is_expired).copied().collect();
+        let own = pieces.iter().map(|piece| piece.link).filter(|link| own.contains(link)).collect();
+        Expired { pieces, own }
+    }
+
+    /// The links of the files whose entries the member has applied.
+    fn own_links(&self, series: &Series, evidence: &Evidence<'_>) -> BTreeSet<Link> {
+        let mut own = self.own.clone();
+        for piece in series.pieces().iter().rev() {
+            if own.contains(&piece.link) || evidence.is_own(piece) {
+                own.extend([piece.link, piece.before]);
+            }
+        }
+        own
+    }
+
+    /// Replaces the waiting files. Files whose removal was refused come last, so that they do not keep the others.
+    pub(super) fn replace(&mut self, Expired { mut pieces, own }: Expired) {
+        let orders: BTreeSet<Order> = pieces.iter().map(order).collect();
+        self.refused.retain(|refused, _| orders.contains(refused));
+        pieces.sort_by_cached_key(|piece| self.refused.get(&order(piece)).copied());
+        pieces.reverse();
+        self.waiting = pieces;
+        self.own = own;
     }
 
     pub(super) fn clear(&mut self) {
@@ -87,12 +110,14 @@ impl Removals {
         self.waiting.pop()
     }
 
-    /// Records a failed removal. Returns whether it is the first since no file was left to remove.
-    pub(super) fn record_refusal(&mut self) -> bool {
+    /// Records a failed removal. Returns whether no other file is known to be refused.
+    pub(super) fn record_refusal(&mut self, piece: &Piece) -> bool {
+        let is_first = self.refused.is_empty();
         self.refusals += 1;
+        self.refused.insert(order(piece), self.refusals);
         if self.refusals.is_multiple_of(REFUSALS_MAX) {
             self.clear();
         }
-        self.refusals == 1
+        is_first
     }
 }

@@ -11,7 +11,7 @@ use urd_store::View;
 
 use super::backlog::Backlog;
 use super::base::Base;
-use super::expiry::{Removals, expired};
+use super::expiry::Removals;
 use super::inputs::{Applied, Role, Seen, Settings};
 use super::inventory::Inventory;
 use super::ownership::{Evidence, Place};
@@ -22,6 +22,7 @@ use crate::archive::choice::is_default;
 use crate::archive::file::Error;
 use crate::archive::piece::{Piece, SeriesId, UNNAMED};
 use crate::archive::status::Status;
+use crate::archive::time::Time;
 
 /// The most expired files that one step removes.
 const REMOVALS_MAX: usize = 32;
@@ -385,7 +386,10 @@ impl Uploader {
         let evidence = self.evidence(&seen.view);
         let is_current = evidence.place(&self.inventory.catalogue) == Place::After(proven);
         if is_current && self.is_restorable(&proven) && !retention.is_zero() {
-            let expired = expired(series, &proven, &evidence, seen.time, retention);
+            let old = Time(
+                seen.time.0.saturating_sub(retention.as_millis().try_into().unwrap_or(u64::MAX)),
+            );
+            let expired = self.removals.expired(series, &proven, &evidence, old);
             self.removals.replace(expired);
         }
     }
@@ -398,7 +402,7 @@ impl Uploader {
         {
             if let Err(error) = self.storage.remove(&piece) {
                 self.status.refused_removals.fetch_add(1, Relaxed);
-                if self.removals.record_refusal() {
+                if self.removals.record_refusal(&piece) {
                     tracing::warn!("an old file stays in the archive: {error}");
                 }
                 break;

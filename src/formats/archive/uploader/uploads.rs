@@ -52,6 +52,7 @@ impl Uploader {
         };
         if has_gap {
             piece.first = newest.end.index.next();
+            piece.before = newest.link;
         } else {
             piece.link = newest.link;
         }
