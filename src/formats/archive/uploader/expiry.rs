@@ -1,7 +1,7 @@
 //! Decides which files a member removes. They all belong to the series that it continues.
 //!
-//! Two copies of a cluster that upload at the same moment may both add to one series. So a span expires only if links lead back
-//! from the member's own entries to its end.
+//! Two copies of a cluster that upload at the same moment may both add to one series. So a file expires only if links lead back
+//! to it from the member's own entries, and no span of the other copy needs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,16 +21,9 @@ pub(super) struct Removals {
     waiting: Vec<Piece>,
     /// The expired files whose removal has failed, each with the value of `refusals` after its last attempt.
     refused: BTreeMap<Order, u64>,
-    /// The links of the own files among those that were last found expired. The files that led to them may be gone by now.
+    /// The links of the files that were last found expired. The files that led to them may be gone by now.
     own: BTreeSet<Link>,
     refusals: u64,
-}
-
-/// Expired files, oldest first, and the links of those that are the member's own.
-#[derive(Default)]
-pub(super) struct Expired {
-    pieces: Vec<Piece>,
-    own: BTreeSet<Link>,
 }
 
 impl Removals {
@@ -42,10 +35,10 @@ impl Removals {
         newest: &Piece,
         evidence: &Evidence<'_>,
         old: Time,
-    ) -> Expired {
+    ) -> Vec<Piece> {
         let spans = series.spans();
         let Some(current) = spans.iter().find(|span| span.newest().link == newest.link) else {
-            return Expired::default();
+            return Vec::new();
         };
         let own = self.own_links(series, evidence);
         let mut kept = BTreeSet::new();
@@ -74,11 +67,10 @@ impl Removals {
             })
         };
         let is_expired = |piece: &&Piece| {
-            (is_old(piece) || repeated.contains(&order(piece))) && !kept.contains(&order(piece))
+            let is_free = own.contains(&piece.link) && !kept.contains(&order(piece));
+            is_free && (is_old(piece) || repeated.contains(&order(piece)))
         };
-        let pieces: Vec<Piece> = series.pieces().iter().filter(is_expired).copied().collect();
-        let own = pieces.iter().map(|piece| piece.link).filter(|link| own.contains(link)).collect();
-        Expired { pieces, own }
+        series.pieces().iter().filter(is_expired).copied().collect()
     }
 
     /// The links of the files whose entries the member has applied.
@@ -93,13 +85,13 @@ impl Removals {
     }
 
     /// Replaces the waiting files. Files whose removal was refused come last, so that they do not keep the others.
-    pub(super) fn replace(&mut self, Expired { mut pieces, own }: Expired) {
+    pub(super) fn replace(&mut self, mut pieces: Vec<Piece>) {
         let orders: BTreeSet<Order> = pieces.iter().map(order).collect();
         self.refused.retain(|refused, _| orders.contains(refused));
         pieces.sort_by_cached_key(|piece| self.refused.get(&order(piece)).copied());
         pieces.reverse();
+        self.own = pieces.iter().map(|piece| piece.link).collect();
         self.waiting = pieces;
-        self.own = own;
     }
 
     pub(super) fn clear(&mut self) {

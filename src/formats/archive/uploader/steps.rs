@@ -226,8 +226,8 @@ impl Uploader {
         let uploaded = self.upload(seen, place, work);
         self.report(seen);
         // Files expire even if the upload has failed: the disk may be full.
-        if work.checks && self.uploads(seen.role) {
-            self.plan_removals(seen);
+        if work.checks && self.uploads(seen.role) && !seen.is_ending {
+            return uploaded.and(self.plan_removals(seen));
         }
         uploaded
     }
@@ -378,20 +378,31 @@ impl Uploader {
         }
     }
 
-    fn plan_removals(&mut self, seen: &Seen) {
+    fn plan_removals(&mut self, seen: &Seen) -> Result<(), Error> {
         self.removals.clear();
-        let retention = self.settings.retention;
-        let Some(proven) = self.proven else { return };
-        let Some(series) = self.inventory.catalogue.get(proven.series) else { return };
+        let Some(mut expired) = self.expired(seen) else { return Ok(()) };
+        if let Some(first) = expired.first() {
+            // Another copy of the cluster may have added a file that ends before those that the other listings cover.
+            self.inventory.list(&mut *self.storage, Scope::From(first.series, Index(0)))?;
+            let Some(confirmed) = self.expired(seen) else { return Ok(()) };
+            expired = confirmed;
+        }
+        self.removals.replace(expired);
+        Ok(())
+    }
+
+    /// The files to remove, as far as the inventory shows. `None` while the member may remove none.
+    fn expired(&self, seen: &Seen) -> Option<Vec<Piece>> {
+        let retention = u64::try_from(self.settings.retention.as_millis()).unwrap_or(u64::MAX);
+        let proven = self.proven?;
+        let series = self.inventory.catalogue.get(proven.series)?;
         let evidence = self.evidence(&seen.view);
         let is_current = evidence.place(&self.inventory.catalogue) == Place::After(proven);
-        if is_current && self.is_restorable(&proven) && !retention.is_zero() {
-            let old = Time(
-                seen.time.0.saturating_sub(retention.as_millis().try_into().unwrap_or(u64::MAX)),
-            );
-            let expired = self.removals.expired(series, &proven, &evidence, old);
-            self.removals.replace(expired);
+        if retention == 0 || !is_current || !self.is_restorable(&proven) {
+            return None;
         }
+        let old = Time(seen.time.0.saturating_sub(retention));
+        Some(self.removals.expired(series, &proven, &evidence, old))
     }
 
     /// A refused removal is no failure of the archive: the file stays, and is tried again after a later check.

@@ -4,7 +4,7 @@ use clap::ValueEnum;
 
 use super::{Canary, Report, run};
 
-const SEEDS: u64 = 250;
+const SEEDS: u64 = 300;
 
 #[test]
 fn seeds_violate_nothing_and_reach_all_events() {
