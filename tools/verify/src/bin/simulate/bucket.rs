@@ -1,6 +1,5 @@
 //! `simulate --bucket`: seeds of [`urd_verify::simulator::bucket`].
 
-use std::cell::Cell;
 use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -9,18 +8,10 @@ use std::{panic, thread};
 
 use urd_verify::simulator::bucket::{Canary, Report, run};
 
-thread_local! {
-    /// The seed that this thread runs.
-    static SEED: Cell<u64> = const { Cell::new(0) };
-}
+use crate::seed::SEED;
 
 /// Runs `seeds` up to the first violation. With a planted bug, only a violation that its own checker reports counts.
 pub(super) fn run_seeds(seeds: Range<u64>, canary: Option<Canary>, threads: usize) -> ExitCode {
-    let usual = panic::take_hook();
-    panic::set_hook(Box::new(move |info| {
-        eprintln!("seed {}:", SEED.get());
-        usual(info);
-    }));
     let begin = Instant::now();
     let next = AtomicU64::new(seeds.start);
     let end = AtomicU64::new(seeds.end);

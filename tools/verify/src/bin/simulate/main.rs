@@ -116,10 +116,6 @@ struct Shared {
 
 fn main() -> ExitCode {
     let arguments = urd_tools::flags::parse::<Arguments>();
-    if let Some(canary) = arguments.bucket {
-        let seeds = arguments.seed..arguments.seed.saturating_add(arguments.seeds);
-        return bucket::run_seeds(seeds, canary, arguments.threads());
-    }
     let Ok(plan) = Plan::of(&arguments) else { return ExitCode::FAILURE };
     if arguments.settings {
         println!("{:#?}", plan.settings(arguments.seed));
@@ -131,6 +127,10 @@ fn main() -> ExitCode {
         eprintln!("seed {}:", SEED.get());
         usual(info);
     }));
+    if let Some(canary) = arguments.bucket {
+        let seeds = arguments.seed..arguments.seed.saturating_add(arguments.seeds);
+        return bucket::run_seeds(seeds, canary, arguments.threads());
+    }
     if arguments.disasters {
         let seeds = arguments.seed..arguments.seed.saturating_add(arguments.seeds);
         return disasters::run(seeds, arguments.bug, arguments.threads());
