@@ -81,13 +81,12 @@ kill -9 "${members[@]}"
 wait "${members[@]}" 2>/dev/null
 rm -r "$T"/m[012]
 
-# Members that come back empty do not hide the backup, even when their revision has passed it.
+# Members that come back empty do not hide the backup.
 for n in 0 1 2; do start_member $n; done
-eventually grep -qs 'data that this cluster has lost' "$T"/m?.log || wrong "an empty cluster is not refused"
-for n in $(seq 20); do put empty "$n"; done
+eventually grep -qs 'cannot archive as part of' "$T"/m?.log || wrong "an empty cluster does not warn"
 kill "${members[@]}"
 wait "${members[@]}"
-[ "$(urdutl archive list $URL | wc -l)" = 1 ] || wrong "an empty cluster has uploaded"
+urdutl archive list $URL | grep -q '(empty)$' || wrong "the empty cluster has no timeline: $(urdutl archive list $URL)"
 rm -r "$T"/m[012]
 
 # A restore that cannot be whole says why, and leaves nothing.
@@ -100,7 +99,8 @@ refused() {
 refused 'private key'
 refused 'has no key for it' --restore-identity "$T/other"
 AWS_SECRET_ACCESS_KEY=wrong refused 403 --restore-identity "$T/key"
-name=$(objects log | tail -n 2 | head -n 1)
+default=$(urdutl archive list $URL | awk '/\(default\)$/ { print $2 }')
+name=$(objects log | grep -- "$default" | tail -n 2 | head -n 1)
 s3 "/$name" >"$T/object"
 head -c -20 "$T/object" | s3 "/$name" -X PUT --data-binary @- -H 'content-type: application/octet-stream'
 refused "${name#prod/}" --restore-identity "$T/key"
@@ -108,10 +108,10 @@ s3 "/$name" -X DELETE
 refused 'missing|lacks' --restore-identity "$T/key"
 s3 "/$name" -X PUT --data-binary "@$T/object" -H 'content-type: application/octet-stream'
 
-# The third member comes when the new cluster has already uploaded.
-start_member 0 --restore-from $URL --restore-identity "$T/key"
+# The third member comes when the new cluster has already uploaded. With --auto-rejoin the others would wait for it.
+start_member 0 --restore-from $URL --restore-identity "$T/key" --auto-rejoin=false
 eventually grep -q 'restored the data' "$T/m0.log" && eventually curl -so /dev/null "http://127.0.0.1:$P/version"
-start_member 1 --restore-from $URL --restore-identity "$T/key"
+start_member 1 --restore-from $URL --restore-identity "$T/key" --auto-rejoin=false
 is_back() { urdctl get '' --prefix -w json 2>/dev/null | sed 's/.*"kvs"//' | cmp -s - "$T/before"; }
 eventually is_back || wrong "the keys are not back: $(last_words "$T/m0.log")"
 grep -q 'restored the data' "$T/m1.log" || wrong "the second member has begun empty"

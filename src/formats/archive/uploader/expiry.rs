@@ -1,0 +1,115 @@
+//! Decides which files a member removes. They all belong to the series that it continues.
+//!
+//! Two copies of a cluster that upload at the same moment may both add to one series. So a file expires only if links lead back
+//! to it from the member's own entries, and no span of the other copy needs it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::ownership::Evidence;
+use crate::archive::link::Link;
+use crate::archive::piece::{Kind, Piece};
+use crate::archive::series::{Order, Series, order};
+use crate::archive::time::Time;
+
+/// Most removals that may fail after one check of the archive.
+const REFUSALS_MAX: u64 = 3;
+
+/// The expired files that wait for their removal.
+#[derive(Default)]
+pub(super) struct Removals {
+    /// The next one is last.
+    waiting: Vec<Piece>,
+    /// The expired files whose removal has failed, each with the value of `refusals` after its last attempt.
+    refused: BTreeMap<Order, u64>,
+    /// The links of the files that were last found expired. The files that led to them may be gone by now.
+    own: BTreeSet<Link>,
+    refusals: u64,
+}
+
+impl Removals {
+    /// The files of `series` that no restore to a moment after `old` needs. None expire unless `newest`, the member's own file at
+    /// the end of the series, can be restored.
+    pub(super) fn expired(
+        &self,
+        series: &Series,
+        newest: &Piece,
+        evidence: &Evidence<'_>,
+        old: Time,
+    ) -> Vec<Piece> {
+        let spans = series.spans();
+        let Some(current) = spans.iter().find(|span| span.newest().link == newest.link) else {
+            return Vec::new();
+        };
+        let own = self.own_links(series, evidence);
+        let mut kept = BTreeSet::new();
+        let mut bases = current.bases.clone();
+        let mut repeated = BTreeSet::new();
+        for span in spans.iter().filter(|span| *span != current) {
+            let end = span.newest();
+            match series.rival_of(span) {
+                _ if !own.contains(&end.link) => {
+                    let (base, logs) = span.files_from(|_| true);
+                    kept.extend([&base].into_iter().chain(&logs).map(order));
+                }
+                Some(rival) if current.logs.contains(rival) => {
+                    repeated.insert(order(&end));
+                }
+                Some(_) => {}
+                None => bases.extend(&span.bases),
+            }
+        }
+        let old_bases = bases.iter().filter(|base| base.end.time <= old);
+        let oldest_needed = old_bases.max_by_key(|base| order(base));
+        let is_old = |piece: &Piece| {
+            oldest_needed.is_some_and(|base| match piece.kind {
+                Kind::Log => piece.end.index <= base.end.index,
+                Kind::Base => order(piece) < order(base),
+            })
+        };
+        let is_expired = |piece: &&Piece| {
+            let is_free = own.contains(&piece.link) && !kept.contains(&order(piece));
+            is_free && (is_old(piece) || repeated.contains(&order(piece)))
+        };
+        series.pieces().iter().filter(is_expired).copied().collect()
+    }
+
+    /// The links of the files whose entries the member has applied.
+    fn own_links(&self, series: &Series, evidence: &Evidence<'_>) -> BTreeSet<Link> {
+        let mut own = self.own.clone();
+        for piece in series.pieces().iter().rev() {
+            if own.contains(&piece.link) || evidence.is_own(piece) {
+                own.extend([piece.link, piece.before]);
+            }
+        }
+        own
+    }
+
+    /// Replaces the waiting files. Files whose removal was refused come last, so that they do not keep the others.
+    pub(super) fn replace(&mut self, mut pieces: Vec<Piece>) {
+        let orders: BTreeSet<Order> = pieces.iter().map(order).collect();
+        self.refused.retain(|refused, _| orders.contains(refused));
+        pieces.sort_by_cached_key(|piece| self.refused.get(&order(piece)).copied());
+        pieces.reverse();
+        self.own = pieces.iter().map(|piece| piece.link).collect();
+        self.waiting = pieces;
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.waiting.clear();
+    }
+
+    pub(super) fn take_next(&mut self) -> Option<Piece> {
+        self.waiting.pop()
+    }
+
+    /// Records a failed removal. Returns whether no other file is known to be refused.
+    pub(super) fn record_refusal(&mut self, piece: &Piece) -> bool {
+        let is_first = self.refused.is_empty();
+        self.refusals += 1;
+        self.refused.insert(order(piece), self.refusals);
+        if self.refusals.is_multiple_of(REFUSALS_MAX) {
+            self.clear();
+        }
+        is_first
+    }
+}
