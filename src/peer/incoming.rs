@@ -118,8 +118,8 @@ impl Shared {
         if hello.from == MemberId(0) {
             return self.check_hello(peers, hello);
         }
-        let has_card =
-            self.options.understood.highest.min(hello.understood.highest).has(Feature::Histories);
+        let common = self.options.understood.common(hello.understood);
+        let has_card = common.is_some_and(|version| version.has(Feature::Histories));
         let shown =
             if has_card { self.exchange_cards(reader, writer).await } else { Ok(Card::default()) };
         let card = shown.map_err(|broken| (RefusalReason::Malformed, broken.to_string()))?;

@@ -187,15 +187,21 @@ async fn until(what: &str, mut happened: impl FnMut() -> bool) {
     }
 }
 
-/// Connects and sends `hello`. Returns the first frame of the other side as well.
+/// Connects and sends `hello`. Returns the verdict of the other side as well.
 async fn greet(address: &Address, hello: Hello) -> (Kind, Bytes, Reader, Writer) {
     let stream = connect(address, None, PATIENCE).await.unwrap();
     let (mut reader, writer) = halves(stream, 1 << 16);
     let mut out = Vec::new();
     frame::put_hello(&mut out, &hello);
     writer.write(&out, PATIENCE).await.unwrap();
-    let (kind, body) = reader.frame_within(PATIENCE).await.unwrap();
-    (kind, body, reader, writer)
+    let mut frame = reader.frame_within(PATIENCE).await.unwrap();
+    if frame.0 == Kind::Card {
+        let card =
+            |out: &mut Vec<u8>| urd_member::admission::Card::default().encode(hello.from, out);
+        writer.frame(Kind::Card, PATIENCE, card).await.unwrap();
+        frame = reader.frame_within(PATIENCE).await.unwrap();
+    }
+    (frame.0, frame.1, reader, writer)
 }
 
 fn run(test: impl Future<Output = ()>) {

@@ -135,8 +135,8 @@ fn invalid_entries_are_refused_with_a_reason() {
         DecodeError::Truncated { at: 1, missing: 4 }
     );
     assert_eq!(
-        decode(&[FORMAT_VERSION, 4, 0, 0, 0, 0, 25, 0, 0, 0, 0]),
-        DecodeError::Kind { at: 6, found: 25 }
+        decode(&[FORMAT_VERSION, 4, 0, 0, 0, 0, 26, 0, 0, 0, 0]),
+        DecodeError::Kind { at: 6, found: 26 }
     );
     // A step that a newer release has added.
     assert_eq!(decode(&[FORMAT_VERSION, 20, 0, 0, 0, 0]), DecodeError::Mirror { at: 1 });

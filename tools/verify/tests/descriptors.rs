@@ -44,7 +44,8 @@ fn wire_equals_that_of_the_client() {
     let mut ours = facts(&our_pool(), |package| PACKAGES.contains(&package));
     for field in OWN_FIELDS {
         let own = ours.remove(&format!("etcdserverpb.{field}"));
-        assert!(own.is_some_and(|fact| fact.starts_with("1000 ")), "{field}");
+        let number = own.and_then(|fact| fact.split(' ').next()?.parse::<u32>().ok());
+        assert!(number >= Some(1000), "{field} may collide with a later field of etcd");
     }
     let reference = reference_pool();
     let theirs = facts(&reference, |package| PACKAGES.contains(&package));

@@ -81,7 +81,8 @@ fn an_archive_gets_all_entries_despite_a_crash() {
     let disk = disk.after_kill(1);
     let (mut driver, seen, needed) = observed(&disk, 2, 1);
     needed.set(10);
-    let mut expected: Vec<_> = (10..saved).map(|index| (index, None)).collect();
+    // The archive asks for entry 1, which no log has. The log's segment still has all others.
+    let mut expected: Vec<_> = (2..saved).map(|index| (index, None)).collect();
     let revision = (saved - 1).cast_signed();
     // The last entry is the new leader's.
     expected.extend([(saved, Some(revision)), (saved + 1, Some(revision))]);
