@@ -61,6 +61,11 @@ pub enum RunError {
          with `member add`, and start it with --initial-cluster-state=existing; or give all members --auto-rejoin"
     )]
     NotAMember { cluster: String },
+    #[error(
+        "--force-new-cluster: a majority of this cluster runs, so there would be two clusters that take writes. Start this member \
+         without the flag; or, to go on with its data alone, stop the other members first"
+    )]
+    MajorityRuns,
     #[error(transparent)]
     Tokens(#[from] crate::auth::KeyError),
     #[error(transparent)]

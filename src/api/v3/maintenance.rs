@@ -142,7 +142,11 @@ async fn defragment<N: Upkeep>(
 }
 
 /// `Scrub`: responds after a whole check of the member's files, or once damage is known. Waiting calls share the next check.
-async fn scrub<N: Tasks>(node: &N, message: &Bytes, reply: &dyn Reply) -> Result<Encoded, Status> {
+async fn scrub<N: Tasks + Upkeep>(
+    node: &N,
+    message: &Bytes,
+    reply: &dyn Reply,
+) -> Result<Encoded, Status> {
     let ScrubRequest {} = decode(message)?;
     let number = node.state().scrubs.request();
     while !reply.cancelled() {
@@ -156,6 +160,7 @@ async fn scrub<N: Tasks>(node: &N, message: &Bytes, reply: &dyn Reply) -> Result
                 damage: damage.unwrap_or_default(),
                 origin: history.map_or(0, |history| history.origin.0),
                 timeline: history.map_or(0, |history| history.timeline.0),
+                conflicts: node.conflicts().into_iter().map(|(_, text)| text).collect(),
             }));
         }
         if node.is_draining() {

@@ -1,7 +1,7 @@
 //! Chooses the series that a restore takes.
 //!
 //! 1. Only the series with the highest [`Standing`] are candidates. So a cluster that is empty, or that no client has written to
-//!    since it came into the archive, hides nothing.
+//!    since it came into the archive, hides nothing. The exception is one that has brought later entries of its parent.
 //! 2. A candidate replaces its ancestors, except for those that went on after it began.
 //! 3. If more than one candidate is left, the user must name one.
 //!
@@ -84,7 +84,10 @@ fn begins_at_end_of(series: &Series, parent: &Series) -> bool {
 }
 
 fn candidates<'a>(all: &[&'a Series], among: &[&'a Series]) -> Vec<&'a Series> {
-    let standing = |series: &Series| series.newest().standing;
+    let standing = |series: &Series| match series.newest().standing {
+        Standing::Unused if extends_parent(all, series) => Standing::Used,
+        standing => standing,
+    };
     let highest = among.iter().map(|series| standing(series)).max();
     let best: Vec<&Series> =
         among.iter().copied().filter(|series| Some(standing(series)) == highest).collect();
@@ -105,6 +108,16 @@ fn candidates<'a>(all: &[&'a Series], among: &[&'a Series]) -> Vec<&'a Series> {
     let left: Vec<&Series> =
         best.iter().copied().filter(|series| !replaced.contains(&series.id())).collect();
     if left.is_empty() { best } else { left }
+}
+
+/// Whether `series` left its parent after the parent's last archived entry. Then it alone has the entries in between.
+fn extends_parent(all: &[&Series], series: &Series) -> bool {
+    let Some(descent) = series.descent() else { return false };
+    let has_left = |parent: &&&Series| {
+        descent.parent == Some(parent.id().timeline) && is_parent(parent, series)
+    };
+    let ends = all.iter().filter(has_left).map(|parent| parent.newest().end.index);
+    ends.max().is_some_and(|end| end < descent.branch)
 }
 
 /// During an upgrade, leaders of both releases take turns. Each release writes its own kind of names.

@@ -1,7 +1,7 @@
 //! The requests of a process that is not a member yet, and their responses.
 
 use serde::{Deserialize, Serialize};
-use urd_base::history::DiskId;
+use urd_base::history::{DiskId, LogId};
 use urd_base::identity::Identity;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_store::View;
@@ -67,6 +67,18 @@ pub struct Running {
 }
 
 impl Running {
+    /// Whether `members` include a majority of the voters of `log`. Then that cluster is not lost, and must not be forced.
+    #[must_use]
+    pub fn have_majority(members: &[Self], log: LogId) -> bool {
+        let of_log = || members.iter().filter(|member| member.card.log == Some(log));
+        let Some(newest) = of_log().max_by_key(|member| member.card.marks.applied) else {
+            return false;
+        };
+        let voters = || newest.members.iter().filter(|voter| !voter.is_learner);
+        let running = voters().filter(|voter| of_log().any(|member| member.member.0 == voter.id));
+        2 * running.count() > voters().count()
+    }
+
     /// The response of the member with `identity`, which has `record` and has published `view`.
     #[must_use]
     pub fn new(identity: Identity, record: &DiskRecord, view: &View, has_leader: bool) -> Self {

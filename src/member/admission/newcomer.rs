@@ -14,7 +14,6 @@ use urd_base::history::{LogId, Origin, Timeline};
 use urd_base::identity::{Identity, InitialMember};
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::random::SplitMix64;
-use urd_store::history::Seed;
 use urd_store::members::Member;
 
 pub use self::wait::Wait;
@@ -314,21 +313,17 @@ impl Newcomer {
         Step::Ask { peers, request }
     }
 
-    /// A new founding. It begins with restored data if any founder has some. `None` if they have different ones, and no majority
-    /// has the same.
+    /// A new founding. It begins with restored data if any founder has some. `None` if two have different ones.
     fn propose(&mut self, founders: &[Founder]) -> Option<Founding> {
-        let seeds: Vec<Seed> = founders.iter().filter_map(|founder| founder.seed).collect();
-        let needed = self.majority().min(seeds.len());
-        let is_common = |seed: &Seed| seeds.iter().filter(|other| *other == seed).count() >= needed;
-        let seed = seeds.iter().copied().find(is_common);
-        if seed.is_none() && !seeds.is_empty() {
+        let mut seeds = founders.iter().filter_map(|founder| founder.seed);
+        let seed = seeds.next();
+        if seeds.any(|other| Some(other) != seed) {
             return None;
         }
         let drawn = Origin::from_random(self.random.draw());
         let origin = seed.and_then(|seed| seed.origin).unwrap_or(drawn);
         let timeline = Timeline::from_random(self.random.draw());
-        let fits = |founder: &&Founder| founder.seed.is_none() || founder.seed == seed;
-        let disks = founders.iter().filter(fits).map(|it| (it.vote.identity.member, it.disk));
+        let disks = founders.iter().map(|founder| (founder.vote.identity.member, founder.disk));
         let log = LogId { origin, timeline, is_late: false };
         Some(Founding { log, seed, disks: disks.collect() })
     }

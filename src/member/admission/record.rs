@@ -51,16 +51,12 @@ impl DiskRecord {
         }
     }
 
-    /// The record with which the member `own` runs, after it has opened a store with `recorded`. `unused` is a random id.
+    /// The record with which the member `own` runs, after it has opened a store with `recorded`.
     #[must_use]
-    pub fn of_running(
-        stored: Option<Self>,
-        own: MemberId,
-        recorded: &Recorded,
-        unused: DiskId,
-    ) -> Self {
-        // Without a record, the directory is of an earlier release, or has lost only the record. Then its store knows the disk.
-        let disk = recorded.disks.get(&own).copied().unwrap_or(unused);
+    pub fn of_running(stored: Option<Self>, own: MemberId, recorded: &Recorded) -> Self {
+        // A directory that has lost only its record finds its disk in its store. One of an earlier release or of etcd takes the
+        // member's id, so that each copy of it is the same disk, as after an upgrade that was rolled back and repeated.
+        let disk = recorded.disks.get(&own).copied().unwrap_or(DiskId(own.0));
         let mut record = stored.unwrap_or_else(|| Self::new(disk));
         record.vote = None;
         record.learn(recorded);

@@ -3,8 +3,10 @@
 //! - A directory that belongs to no log yet asks the other members, and responds to them ([`session`], [`wire`]).
 //! - The result is in the file `disk` ([`disk_file`]), which a running member keeps up to date ([`roster`]).
 //! - The leader replaces a member that has lost its disk ([`rejoins`]).
+//! - `--force-new-cluster` first makes sure that the majority is lost ([`forcing`]).
 
 pub mod disk_file;
+pub(super) mod forcing;
 pub(super) mod rejoins;
 pub(super) mod roster;
 pub(super) mod session;

@@ -19,7 +19,7 @@ use urd_client::tls::Identity;
 use urd_config::Config;
 use urd_member::admission::rejoin::RejoinRequest;
 use urd_member::admission::{
-    Admitted, DiskRecord, Newcomer, Plan, Reply, Request, Response, Role, Running, Step, Wait,
+    Admitted, DiskRecord, Newcomer, Plan, Request, Response, Role, Running, Step, Wait,
 };
 use urd_member::peer_request::Kind;
 use urd_runtime as runtime;
@@ -99,6 +99,7 @@ pub fn run(
 ) -> Result<Decision, RunError> {
     let Start { certificates, cpus, stop, manager, .. } = start;
     let is_alone = plan.founders.len() == 1;
+    let is_asked = plan.role != Role::Joiner;
     let random = random::unpredictable().map_err(RunError::Random)?;
     let newcomer = Newcomer::new(plan, record, random);
     let session = Session {
@@ -109,7 +110,7 @@ pub fn run(
     if is_alone {
         return session.decide_alone(newcomer);
     }
-    let listeners = peer_ports(config, start)?;
+    let listeners = if is_asked { peer_ports(config, start)? } else { Vec::new() };
     tracing::info!("asking the other members for the members of the cluster");
     let (sender, ended) = mpsc::channel();
     let body = move || async move { drop(sender.send(session.run(newcomer, listeners).await)) };
@@ -193,7 +194,7 @@ impl Session {
                     if request != Request::Status {
                         service.store()?;
                     }
-                    let replies = self.ask(peers, &request).await;
+                    let replies = wire::ask_all(peers, &request, &self.certificate).await;
                     silence = replies.iter().filter_map(|reply| reply.clone().err()).collect();
                     let find_own = |running: &Running| {
                         self.find_own(running).map_err(|error| misfit = Some(error)).ok()
@@ -206,7 +207,8 @@ impl Session {
                     service.store()?;
                     if let Err(reasons) = self.ask_leader(&peers, &request).await {
                         let text = format!(
-                            "--auto-rejoin cannot replace the former member yet: {reasons}"
+                            "--auto-rejoin cannot replace the former member yet: {reasons}. That needs a leader. If a \
+                             majority is lost for good, start a member that has data with --force-new-cluster"
                         );
                         if warnings.is_due(&text) {
                             tracing::warn!("{text}");
@@ -240,20 +242,6 @@ impl Session {
             runtime::sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
             step = service.newcomer.borrow_mut().begin();
         }
-    }
-
-    async fn ask(&self, peers: Vec<Vec<String>>, request: &Request) -> Vec<Reply> {
-        let start = |urls: Vec<String>| {
-            let request = request.clone();
-            let certificate = Arc::clone(&self.certificate);
-            runtime::spawn_local(async move { wire::ask(&urls, &request, &certificate).await })
-        };
-        let asking: Vec<_> = peers.into_iter().map(start).collect();
-        let mut replies = Vec::new();
-        for reply in asking {
-            replies.push(reply.await);
-        }
-        replies
     }
 
     /// Sends `request` to one peer after another, until one grants it. If none does, returns their reasons.

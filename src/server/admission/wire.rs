@@ -1,5 +1,6 @@
 //! The requests of a newcomer and their responses, as bytes. [`peer_request`](urd_member::peer_request) has the layout.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,6 +8,7 @@ use urd_base::url::Url;
 use urd_client::tls::Identity;
 use urd_member::admission::{Reply, Request, Response, Running};
 use urd_member::peer_request::Kind;
+use urd_runtime as runtime;
 
 use crate::peer::{RequestError, request_once};
 use crate::server::start::member_list::{self, MemberList};
@@ -51,8 +53,27 @@ pub fn decode_request(bytes: &[u8]) -> Result<Request, String> {
     serde_json::from_slice(bytes).map_err(|error| format!("a malformed request: {error}"))
 }
 
+/// Sends `request` to all `peers` at once. Returns their replies in the same order.
+pub(super) async fn ask_all(
+    peers: Vec<Vec<String>>,
+    request: &Request,
+    certificate: &Arc<Identity>,
+) -> Vec<Reply> {
+    let start = |urls: Vec<String>| {
+        let request = request.clone();
+        let certificate = Arc::clone(certificate);
+        runtime::spawn_local(async move { ask(&urls, &request, &certificate).await })
+    };
+    let asking: Vec<_> = peers.into_iter().map(start).collect();
+    let mut replies = Vec::new();
+    for reply in asking {
+        replies.push(reply.await);
+    }
+    replies
+}
+
 /// Sends `request` to the process at `urls`. A member of an earlier release is asked for its list of members instead.
-pub(super) async fn ask(urls: &[String], request: &Request, certificate: &Identity) -> Reply {
+async fn ask(urls: &[String], request: &Request, certificate: &Identity) -> Reply {
     let body = serde_json::to_vec(request).expect("invariant: numbers and maps are JSON");
     match send(urls, Kind::Admission, body.into(), certificate).await {
         Ok(response) => decode_response(&response),

@@ -181,13 +181,8 @@ impl LogExecutor {
     fn open_roster(&self, driver: &MemberDriver) -> Result<Rc<Roster>, RunError> {
         let own = self.shared.identity.member;
         let state_dir = self.config.state_dir();
-        let unused = disk_file::draw_id(&state_dir)?;
-        let record = DiskRecord::of_running(
-            self.claim.record.clone(),
-            own,
-            driver.members().recorded(),
-            unused,
-        );
+        let record =
+            DiskRecord::of_running(self.claim.record.clone(), own, driver.members().recorded());
         disk_file::write(&state_dir, &record)?;
         if let Some(history) = driver.members().history() {
             tracing::info!(origin = %history.origin, timeline = %history.timeline, disk = %record.disk, "opened the data");

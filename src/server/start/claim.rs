@@ -16,8 +16,8 @@ use super::first_flags::FirstFlags;
 use super::member_list::MemberList;
 use super::resolver::Resolver;
 use crate::rpc::Scope;
-use crate::server::admission::disk_file;
 use crate::server::admission::session::{self, Decision, Start};
+use crate::server::admission::{disk_file, forcing};
 use crate::server::data_dir::{CHECKPOINT_FILE, DataDir, StoredIdentity};
 use crate::server::error::RunError;
 use crate::server::listeners::listen;
@@ -80,6 +80,11 @@ impl Claim {
                 ..session::plan(config, Role::Founder)
             };
             record = Some(admit(config, plan, restored, start)?.1);
+        }
+        if let Some(log) = record.as_ref().and_then(|record| record.log)
+            && config.force_new_cluster
+        {
+            forcing::check(config, identity.member_id, log, start)?;
         }
         let has_state = std::fs::metadata(config.tree_dir().join(CHECKPOINT_FILE))
             .is_ok_and(|file| file.len() > 0);

@@ -83,11 +83,7 @@ pub fn run(config: &Config) -> Result<(), RunError> {
 
 fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, RunError> {
     // Step 1: check the system's limits, and choose the CPUs, and io_uring or epoll.
-    resources::raise_limits();
-    let cpus = cpus::of(config).map_err(SystemError::from)?;
-    resources::check(cpus.len()).map_err(SystemError::from)?;
-    // Count an executor for each shard, and one more that answers health probes during the start.
-    runtime::choose(config.io, cpus.len() + 1).map_err(SystemError::from)?;
+    let cpus = prepare_system(config)?;
 
     // Step 2: lock and check the data directory. The lock is held until the member has ended.
     manager.starting("waiting for another process that uses the data directory");
@@ -152,6 +148,16 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     let log =
         LogExecutor { config, raft, claim, shared, listeners, early_probes, peer_identity, stop };
     run_executors(log, manager)
+}
+
+/// Returns the CPUs of the shards.
+fn prepare_system(config: &Config) -> Result<Vec<usize>, SystemError> {
+    resources::raise_limits();
+    let cpus = cpus::of(config)?;
+    resources::check(cpus.len())?;
+    // Count an executor for each shard, and one more that answers health probes during the start.
+    runtime::choose(config.io, cpus.len() + 1)?;
+    Ok(cpus)
 }
 
 /// Opens and locks the data directory. Waits up to `LOCK_TIMEOUT` for the lock, since a killed process takes some time to end.

@@ -56,7 +56,10 @@ fn a_restore_takes_the_newest_descendant_or_asks() {
     let first = || used(10, 0, 1, 9);
     let unused = |timeline, parent| series(timeline, parent, 11, 19, Standing::Unused);
     let empty = |timeline, since| series(timeline, 0, since, since + 8, Standing::Empty);
+    let mut later = unused(20, 10);
+    later[0].descent.branch = Index(10);
     for (case, all, expected) in [
+        ("a child with later entries of its parent", vec![first(), later], Ok(19)),
         ("a child", vec![first(), used(20, 10, 11, 19)], Ok(19)),
         ("a grandchild", vec![first(), unused(20, 10), used(30, 20, 21, 29)], Ok(29)),
         ("a rollback", vec![first(), used(10, 0, 11, 19)], Ok(19)),

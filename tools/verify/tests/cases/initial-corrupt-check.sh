@@ -18,6 +18,8 @@ done
 restore() {
     "$URDUTL" snapshot restore "$T/$2" --name "m$1" --data-dir "$T/m$1" --initial-cluster "$THREE" \
         --initial-advertise-peer-urls "http://127.0.0.1:$((P + 10 * $1))" >"$T/out" 2>&1 || wrong "$(last_words "$T/out")"
+    # As after a restore by an earlier release. With these files, members of different backups would form no cluster.
+    rm "$T/m$1"/member/snap/urd/disk{,.copy}
 }
 restore 0 right && restore 1 right
 one_of_three 1 --feature-gates=InitialCorruptCheck=true

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Two of three members are rolled back to older copies of their directories, and take other writes with the same indexes. The
 # third one must stay apart with its data. A single member on an older copy must catch up, as after kubeadm's rollback.
+# It must not be forced into a second cluster while the others run.
 . "$(dirname "$0")/preamble.sh"
 reads() { [ "$(at "$1" get owner --print-value-only 2>/dev/null)" = "$2" ]; }
 put() { eventually at "$1" put owner "$2" >/dev/null 2>&1 || wrong "a put fails: $(last_words "$T/m$1.log")"; }
@@ -16,6 +17,9 @@ put 0 second
 eventually reads 2 second || wrong "a member lags"
 
 end_members TERM 2
+start_members 2 --force-new-cluster
+wait "${pid_of[2]}" && wrong "a member is forced beside a majority"
+logs 2 'a majority of this cluster runs' || wrong "it is not refused for the majority: $(last_words "$T/m2.log")"
 roll_back 2
 start_members 2
 eventually reads 2 second || wrong "one older copy does not catch up: $(last_words "$T/m2.log")"

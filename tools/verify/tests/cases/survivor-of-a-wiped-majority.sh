@@ -27,6 +27,8 @@ done
 are_ready 0 && wrong "the odd member is ready"
 at 0 get old --consistency s >/dev/null 2>&1 && wrong "the odd member serves its keys"
 curl -sm 3 "http://127.0.0.1:$C/v3/kv/range" -d '{"key":"b2xk","serializable":true}' | grep -q kvs && wrong "its gateway serves its keys"
+at 1 scrub >"$T/out" 2>&1 && wrong "a scrub ignores the conflict"
+grep -q 'refuses other members' "$T/out" || wrong "the scrub says: $(last_words "$T/out")"
 are_ready 1 2 || wrong "the majority is disturbed"
 end_members TERM 0
 cp -a "$T/m0" "$T/kept"

@@ -112,6 +112,12 @@ async fn connect(
 async fn scrub(client: &Client, endpoint: &str) -> Result<Option<ScrubResponse>, Failure> {
     let begin = Instant::now();
     match client.call_within(None, &SCRUB, &ScrubRequest {}).await {
+        Ok(response) if response.damage.is_empty() && !response.conflicts.is_empty() => {
+            report(format!(
+                "{endpoint} refuses other members: {}\n",
+                response.conflicts.join("\n")
+            ))?;
+        }
         Ok(response) if response.damage.is_empty() => {
             let took = go::GoDuration(begin.elapsed());
             report(format!("{endpoint} has no damage: read {} bytes in {took}\n", response.bytes))?;

@@ -252,8 +252,7 @@ fn open(site: &mut Site, machine: usize) -> Result<(), Violation> {
     let clock = site.clock();
     let directory = &mut site.machines[machine].directory;
     let recorded = opened.0.members().recorded();
-    let record =
-        DiskRecord::of_running(directory.record.take(), own, recorded, DiskId::from_random(random));
+    let record = DiskRecord::of_running(directory.record.take(), own, recorded);
     site.links.machines.insert(own, machine);
     site.links.used.extend(record.log.map(|log| (log.timeline, own)));
     let disks = record.card(own, Marks::default()).disks;

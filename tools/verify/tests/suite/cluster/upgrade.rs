@@ -276,6 +276,14 @@ async fn members_of_the_last_release_are_upgraded_one_by_one() {
     exchange(&mut cluster, &load, &one, Program::LastRelease).await;
     assert_eq!(cluster.version(&two), Some(LAST_RELEASE_VERSION));
 
+    // A copy from before the upgrade has no record of its disk, and is the same disk.
+    cluster.stop(&two);
+    for name in ["disk", "disk.copy"] {
+        let path = cluster.data(&two).join("member/snap/urd").join(name);
+        std::fs::remove_file(path).expect("remove the record");
+    }
+    cluster.restart(&two);
+
     for name in [&one, &three] {
         exchange(&mut cluster, &load, name, Program::Subject).await;
     }

@@ -1,0 +1,44 @@
+//! Refuses `--force-new-cluster` while the cluster runs without this member, as when the flag was left from an earlier recovery.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use urd_base::history::LogId;
+use urd_config::Config;
+use urd_member::admission::{Request, Response, Running};
+use urd_runtime as runtime;
+
+use super::session::Start;
+use super::wire;
+use crate::server::error::RunError;
+use crate::server::repair::known::Known;
+
+/// The other members are usually gone. A start does not wait longer for them.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Asks the members that the directory knows, apart from `own`.
+///
+/// # Errors
+/// A majority of `log` runs, or a signal has arrived.
+pub fn check(config: &Config, own: u64, log: LogId, start: Start<'_>) -> Result<(), RunError> {
+    let known = Known::read(&config.state_dir()).map(|known| known.members()).unwrap_or_default();
+    let others = known.into_iter().filter(|member| member.id != own);
+    let peers: Vec<Vec<String>> = others.map(|member| member.peer_ur_ls).collect();
+    if peers.is_empty() {
+        return Ok(());
+    }
+    let certificate = Arc::clone(&start.certificates.peer);
+    let ask = move || {
+        let executor = runtime::Executor::new().ok()?;
+        Some(
+            executor.run(async move { wire::ask_all(peers, &Request::Status, &certificate).await }),
+        )
+    };
+    let replies = start.stop.unless_set(PATIENCE, ask)?.flatten().unwrap_or_default();
+    let running = |reply| match reply {
+        Ok(Response::Running(member)) => Some(member),
+        _ => None,
+    };
+    let members: Vec<Running> = replies.into_iter().filter_map(running).collect();
+    if Running::have_majority(&members, log) { Err(RunError::MajorityRuns) } else { Ok(()) }
+}
