@@ -35,7 +35,7 @@ eventually logs 0 'have applied different entries' && eventually logs 1 'have ap
     wrong "the fork is not noticed: $(last_words "$T/m0.log")"
 are_ready 0 && wrong "the member with the other entries is ready"
 reads 1 other || wrong "the majority is disturbed"
-end_members TERM 0
+end_members TERM 0 1 2
 start_members 0 --force-new-cluster
 eventually reads 0 second || wrong "the member has lost its data: $(last_words "$T/m0.log")"
 right
