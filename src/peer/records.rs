@@ -9,7 +9,7 @@ use urd_member::admission::Card;
 /// Completes when a peer's disk is durable, or with the reason why it is not.
 pub type Stored = Pin<Box<dyn Future<Output = Result<(), String>>>>;
 
-/// What this member knows of its log and of the members' disks.
+/// This member's records of its log and of the members' disks.
 pub trait Records {
     fn card(&self) -> Card;
 

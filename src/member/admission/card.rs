@@ -1,4 +1,4 @@
-//! What two members show each other before they exchange a message, and whether it agrees.
+//! The card that two members show each other before they exchange a message, and its comparison.
 //!
 //! ```text
 //! card    length of the log's id 1 (0: none) | the id | number of disks 4 | for each: member 8 | disk 8

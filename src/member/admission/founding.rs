@@ -33,7 +33,7 @@ pub struct Ballot {
     pub proposer: DiskId,
 }
 
-/// What a founder has promised and accepted. It must be durable before a response shows it.
+/// A founder's promise and accepted founding. They must be durable before a response shows them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
     /// The ids that the flags gave. A start with other flags founds another cluster, in which this vote does not count.

@@ -22,7 +22,7 @@ use super::messages::{Founder, Request, Response, Running};
 use super::record::DiskRecord;
 use super::rejoin::RejoinRequest;
 
-/// What a newcomer does if no member of its cluster runs.
+/// The action of a newcomer if no member of its cluster runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// It founds the cluster with the others.
@@ -33,7 +33,7 @@ pub enum Role {
     Joiner,
 }
 
-/// What the flags, or a restored directory, say about a newcomer.
+/// A newcomer's settings, from its flags or from its restored directory.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The ids of the cluster and of this member, if they are founded now.
@@ -50,7 +50,7 @@ pub struct Plan {
 /// The response of a peer, or why there is none.
 pub type Reply = Result<Response, String>;
 
-/// What the caller must do next.
+/// The caller's next action.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
     /// Send `request` to each of these peers, by any of its URLs. Pass the replies to [`Newcomer::receive`], in the same order.

@@ -1,4 +1,4 @@
-//! What a data directory knows about itself and its peers, apart from its store.
+//! The ids of a data directory, of its log and of its peers' disks. They are kept apart from its store.
 
 use std::collections::BTreeMap;
 

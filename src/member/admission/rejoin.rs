@@ -34,7 +34,7 @@ pub struct RejoinRequest {
     pub is_first_disk: bool,
 }
 
-/// What the leader must propose.
+/// The change that the leader must propose.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
     /// The disk of a member that has had none.
@@ -48,7 +48,7 @@ pub enum Change {
     Nothing,
 }
 
-/// What a member knows when a [`RejoinRequest`] arrives.
+/// The state of a member at which a [`RejoinRequest`] arrives.
 pub struct Leader<'a> {
     pub own: MemberId,
     pub leads: bool,

@@ -72,7 +72,8 @@ fn connect(site: &mut Site, transit: &Transit) -> Option<usize> {
         return None;
     }
     let receiver = &site.machines[to];
-    let (own, view) = (receiver.id()?, &receiver.process()?.view);
+    let own = receiver.id()?;
+    let view = &receiver.process()?.view;
     let own_card = card(receiver, site.bug)?;
     let compared = own_card.check(own, sender, &transit.card);
     let is_removed = view.is_removed(sender) && !view.members().is_learner(own);
