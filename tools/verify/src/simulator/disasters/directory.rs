@@ -37,6 +37,8 @@ pub(super) struct Directory {
     /// For the checks: the keys that this directory has had, and the members that it has met.
     pub(super) hashes: Hashes,
     pub(super) met: BTreeSet<MemberId>,
+    /// The directory is a copy, whose original may have gone on.
+    pub(super) is_copy: bool,
 }
 
 impl Directory {
@@ -47,6 +49,7 @@ impl Directory {
             membership: None,
             hashes: Hashes::new(),
             met: BTreeSet::new(),
+            is_copy: false,
         }
     }
 
@@ -57,6 +60,7 @@ impl Directory {
             membership: self.membership.clone(),
             hashes: self.hashes.clone(),
             met: self.met.clone(),
+            is_copy: true,
         }
     }
 

@@ -111,9 +111,6 @@ fn roll_back(site: &mut Site, machines: &[usize]) {
         site.count("old copies");
         site.needs_operator = true;
         site.checks.may_begin_anew = true;
-        let log = copy.record.as_ref().and_then(|record| record.log);
-        log.into_iter().for_each(|log| site.checks.excuse(log.timeline));
-        site.has_old_copies = true;
         (0..site.machines.len()).for_each(|other| kill(site, other));
         exchange(site, machine, copy);
     }

@@ -253,6 +253,11 @@ fn open(site: &mut Site, machine: usize) -> Result<(), Violation> {
     let directory = &mut site.machines[machine].directory;
     let recorded = opened.0.members().recorded();
     let record = DiskRecord::of_running(directory.record.take(), own, recorded);
+    // A forced copy has a new timeline, of which it is the original.
+    if std::mem::take(&mut directory.is_copy) && !forces {
+        record.log.into_iter().for_each(|log| site.checks.excuse(log.timeline));
+        site.has_old_copies = true;
+    }
     site.links.machines.insert(own, machine);
     site.links.used.extend(record.log.map(|log| (log.timeline, own)));
     let disks = record.card(own, Marks::default()).disks;
