@@ -58,6 +58,15 @@ pub(super) struct Backup {
     pub(super) directories: Vec<Directory>,
 }
 
+impl Backup {
+    /// Whether the log of `older` is a prefix of this one.
+    pub(super) fn continues(&self, older: &Self) -> bool {
+        let is_same = |(a, b): (&Entry, &Entry)| a.proposal == b.proposal && a.state == b.state;
+        older.entries.len() <= self.entries.len()
+            && self.entries.iter().zip(&older.entries).all(is_same)
+    }
+}
+
 pub(super) struct Cluster {
     store: Store,
     /// The first one only has the cluster's first state, and is in no log.

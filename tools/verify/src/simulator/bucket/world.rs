@@ -133,13 +133,14 @@ impl World {
             (0 | 1, _, Some(running)) => {
                 ("clones of a running cluster", Cluster::of_backup(running))
             }
-            (2 | 3, Some(backup), _) => ("old copies of directories", Cluster::of_backup(backup)),
-            (4, Some(mut backup), Some(running)) => {
+            // A start refuses a copy that was laid over a directory of another run, and a run has one log.
+            (4, Some(mut backup), Some(running)) if running.continues(&backup) => {
                 for (old, new) in backup.directories.iter_mut().zip(running.directories) {
                     old.progress = new.progress;
                 }
                 ("old copies over newer directories", Cluster::of_backup(backup))
             }
+            (2..=4, Some(backup), _) => ("old copies of directories", Cluster::of_backup(backup)),
             (5, Some(backup), _) => {
                 let store = revive(&backup.entries[backup.entries.len() - 1].view);
                 (
