@@ -147,7 +147,7 @@ pub(super) fn unlink(data_dir: &Path) -> Result<(), DataDirError> {
     // A killed process may have left a link under this name, and a write would follow it.
     fs::remove_file(data_dir.join(IDENTITY_NEW)).ok();
     replace(data_dir, IDENTITY, MARKER)?;
-    // An operator who has linked all of `member/urd` has more links than the parts.
+    // List the directory: an operator may have linked every file of `member/urd`, not only the parts.
     let links = super::files::names(data_dir).filter(|name| name != IDENTITY);
     for name in links.filter(|name| is_left(data_dir, name)) {
         remove(&data_dir.join(name))?;

@@ -1,6 +1,6 @@
 //! Moves the files of release 0.2.0, which lie in `member/urd`, to `member/snap` and `member/wal`, and back.
 //!
-//! 1. The link `member/snap/db` gets its new target. It dangles for now, which release 0.2.0 accepts.
+//! 1. The link `member/snap/db` gets its new target. It dangles until step 2, which release 0.2.0 accepts.
 //! 2. `member/urd` is renamed to `member/snap/urd`. Now `db` leads to a checkpoint that release 0.2.0 does not know, so that
 //!    release refuses the directory.
 //! 3. The log is [unpacked](super::log_move::unpack) to `member/wal`. Each start does that if it is still to do.

@@ -282,7 +282,7 @@ fn find_log(config: &Config, data_dir: &DataDir) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// Sorted names of the files that block a restore to `data_dir`. What a deleted member or a failed start has left does not.
+/// Sorted names of the files that block a restore to `data_dir`. Leftovers of a deleted member or a failed start do not.
 pub fn of_target(data_dir: &Path) -> Result<Vec<String>, DataDirError> {
     let mut found = entries(data_dir)?;
     let member = data_dir.join(MEMBER);

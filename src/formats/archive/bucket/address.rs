@@ -78,7 +78,7 @@ impl Address {
         Ok(address)
     }
 
-    /// The bucket with its endpoint and region. What the URL does not give comes from `variables`, as for AWS' tools.
+    /// The bucket with its endpoint and region. `variables` supply the parts that the URL omits, as for AWS' tools.
     pub(super) fn resolve(&self, variables: &Variables) -> Result<Bucket, String> {
         let region = self.region.as_deref();
         let region = region.or_else(|| variables.first(&["AWS_REGION", "AWS_DEFAULT_REGION"]));

@@ -7,7 +7,7 @@ use crate::archive::catalogue::Catalogue;
 use crate::archive::piece::{Piece, SeriesId};
 use crate::archive::series::{Series, Span};
 
-/// What a member knows about the last entry of a file.
+/// Whether the last entry of a file is in a member's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     /// The member has applied that entry.

@@ -9,7 +9,7 @@ use super::inputs::Settings;
 /// Interval at which all files are listed, to notice other clusters.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(600);
 
-/// What a step does. Each kind of listing includes those before it.
+/// The work of a step. Each kind of listing includes those before it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Work {
     /// List the newest files, and upload the entries that the archive lacks.

@@ -91,7 +91,7 @@ impl Writes {
     }
 }
 
-/// What a member knows when it begins a series.
+/// A member's evidence when it begins a series.
 pub(super) struct Beginning<'a> {
     pub(super) evidence: &'a Evidence<'a>,
     /// All files of the archive.

@@ -47,7 +47,7 @@ pub struct Uploader {
     memory: Memory,
 }
 
-/// What earlier steps have seen.
+/// The state that one step passes to the next.
 #[derive(Default)]
 struct Memory {
     /// `None` before the first step with data.

@@ -1,4 +1,4 @@
-//! What the uploader needs of the place that keeps an archive: a bucket, a directory, or the simulator's memory.
+//! The uploader's interface to an archive's storage: a bucket, a directory, or the simulator's memory.
 
 use urd_base::ids::Index;
 

@@ -63,7 +63,7 @@ impl Agent {
         self.requests_left.set(Some(requests));
     }
 
-    /// What the member's directory keeps for [`Settings::progress`] after a step.
+    /// The value of [`Settings::progress`] that the member's directory keeps after a step.
     pub fn progress(&self) -> Option<Piece> {
         self.uploader.progress().copied()
     }

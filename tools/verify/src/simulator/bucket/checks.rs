@@ -20,7 +20,7 @@ use super::truth::{State, Truth};
 pub enum Checker {
     /// No member overwrites or removes the last copy of a history.
     LastCopy,
-    /// What the metrics call restorable is a state of that member, and one key restores it.
+    /// The file that the metrics name has a state of that member, and one key restores it.
     Metrics,
     /// A restore gives a state that a cluster has had, or reports that the archive lacks it.
     Restore,

@@ -55,7 +55,7 @@ struct Inner {
     gone: Vec<Gone>,
     /// Number of objects that went before that.
     forgotten: u64,
-    /// What members have removed or overwritten since the last check.
+    /// The objects that members have removed or overwritten since the last check.
     destroyed: Vec<File>,
     /// All objects that the bucket has lost, for a planted bug.
     lost: Vec<Piece>,

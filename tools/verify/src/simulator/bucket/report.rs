@@ -1,4 +1,4 @@
-//! What runs have done, so that a test notices when its seeds no longer reach a path.
+//! Counts the events of runs, so that a test notices when its seeds no longer reach a path.
 
 use std::collections::BTreeMap;
 use std::fmt;
