@@ -22,7 +22,8 @@ pub(super) fn check_change(
     let Ok(batch) = Batch::decode(batch.clone()) else { return Err(Unavailable::NoLeader) };
     let [change] = batch.commands() else { return Err(Unavailable::NoLeader) };
     let own = settings.member;
-    let members = driver.published().members();
+    // Not the published members: this pass may just have applied the change before this one.
+    let members = driver.members();
     let matched = |member| driver.node().follower(member).map_or(Index(0), |it| it.matched);
     let others = members.iter().map(|member| MemberId(member.id)).filter(|id| *id != own);
     let peers: Vec<PeerStatus> = others
