@@ -1,11 +1,11 @@
-//! The leader marks its term, writes the members' disks to the log, and gives a log of an earlier release or of etcd its history.
+//! The leader writes the members' disks to the log, and gives a log of an earlier release or of etcd its history.
 
 use urd_base::history::{DiskId, History, Origin, Timeline};
 use urd_base::ids::{Index, MemberId, Term};
 use urd_base::random::SplitMix64;
 use urd_base::version::Feature;
 use urd_store::command::Command;
-use urd_store::history::{Identify, Mark};
+use urd_store::history::Identify;
 use urd_store::members::Members;
 use urd_wal::disk::Disk;
 
@@ -18,31 +18,12 @@ pub(super) struct Identifier {
     random: SplitMix64,
     /// The last entry that this member has proposed for that.
     proposed: Option<(Term, Index)>,
-    /// The last term that this member has marked.
-    marked: Term,
 }
 
 impl Identifier {
-    /// `seed` must be unpredictable: marks and an origin are drawn from it.
+    /// `seed` must be unpredictable: an origin is drawn from it.
     pub(super) fn new(seed: u64) -> Self {
         Self { random: SplitMix64::new(seed), ..Self::default() }
-    }
-
-    /// Proposes the [mark](crate::admission::Marks) of a new leader. Call it before any client's request is proposed.
-    pub(super) fn mark_term(&mut self, driver: &mut MemberDriver<impl Disk>) {
-        let term = driver.node().term();
-        if self.marked == term
-            || !driver.node().leads()
-            || !driver.members().version().has(Feature::Histories)
-        {
-            return;
-        }
-        let index = driver.node().last_index().next();
-        let mark = Mark { index: index.0, term: term.0, number: self.random.draw() };
-        if let Ok(proposed) = driver.propose_unnamed(&Command::Identify(Identify::of_mark(mark))) {
-            assert_eq!(proposed, index, "invariant: a leader appends a proposal at once");
-            self.marked = term;
-        }
     }
 
     pub(super) fn propose(&mut self, world: &impl World, driver: &mut MemberDriver<impl Disk>) {

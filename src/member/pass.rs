@@ -94,7 +94,6 @@ impl<W: World> Member<W> {
             let dropped = proposals.take_all();
             self.fail(dropped, Unavailable::Stopped);
         }
-        self.membership.identifier.mark_term(&mut self.driver);
         self.membership.propose(&self.world, &self.settings, &mut self.driver, &self.upkeep.space);
     }
 
@@ -280,6 +279,7 @@ impl<W: World> Member<W> {
             sizes: self.driver.statistics(),
             is_disk_full: self.upkeep.space.is_full(),
             slow_disks: self.driver.disks().slow().clone(),
+            unapplied_marks: self.driver.unapplied_marks(),
         };
         self.world.measure(Measurement::Pending(self.driver.pending_proposals()));
         self.world.publish(published);

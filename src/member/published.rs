@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use urd_base::ids::{Index, MemberId, Term};
-use urd_store::{Statistics, View};
+use urd_store::history::Mark;
+use urd_store::{Statistics, Store, View};
 
 /// A member's state for readers, published at each pass. Readers on all shards use the newest one.
 #[derive(Debug)]
@@ -21,4 +22,23 @@ pub struct Published {
     pub is_disk_full: bool,
     /// Members with slow disks. A follower judges only its own disk, and the leader those of all members.
     pub slow_disks: Arc<[MemberId]>,
+    /// The marks of the log's entries after `view`.
+    pub unapplied_marks: Arc<[Mark]>,
+}
+
+impl Published {
+    /// The state of a member that has `store`, and has not run raft yet.
+    #[must_use]
+    pub fn of_store(store: &Store) -> Self {
+        Self {
+            view: store.view(),
+            term: store.term(),
+            leader: None,
+            committed: store.applied(),
+            sizes: store.statistics(),
+            is_disk_full: false,
+            slow_disks: Arc::default(),
+            unapplied_marks: Arc::default(),
+        }
+    }
 }

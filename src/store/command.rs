@@ -46,7 +46,7 @@ use urd_proto::txn;
 
 use super::auth::request::{AuthRequest, Envelope};
 use super::auth::state::Caller;
-use super::history::Identify;
+use super::history::{Identify, Mark};
 use super::v2::request::{Action as V2Action, Expiry as V2Expiry, V2Request};
 use super::value::Value;
 use super::{compressed, mirror};
@@ -155,11 +155,21 @@ pub struct Downgrade {
 
 /// The new cluster version, if `entry` raises it. For other entries this reads only the first two bytes.
 pub fn raised_version(entry: &Bytes) -> Option<Version> {
-    if entry.get(..2)? != [FORMAT_VERSION, Kind::ClusterVersion as u8] {
+    let request = ClusterVersion::decode(sole_message(entry, Kind::ClusterVersion)?).ok()?;
+    Some(request.version())
+}
+
+/// The mark of a term, if `entry` has one. For other kinds of entries this reads only the first two bytes.
+pub fn mark_of(entry: &Bytes) -> Option<Mark> {
+    Identify::decode(sole_message(entry, Kind::Identify)?).ok()?.mark
+}
+
+/// The message of an entry that begins with a request of `kind`. Members propose such a request alone.
+fn sole_message(entry: &[u8], kind: Kind) -> Option<&[u8]> {
+    if entry.get(..2)? != [FORMAT_VERSION, kind as u8] {
         return None;
     }
-    let message = entry.get(HEADER.len() + REQUEST_HEAD_BYTES..)?;
-    ClusterVersion::decode(message).ok().map(|request| request.version())
+    entry.get(HEADER.len() + REQUEST_HEAD_BYTES..)
 }
 
 /// Marks an entry that was translated from etcd's log. Other members may have applied it while they still ran etcd, so Urd must

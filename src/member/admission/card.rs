@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! card    length of the log's id 1 (0: none) | the id | number of disks 4 | for each: member 8 | disk 8
-//!         | applied 8 | its term 8 | number of marks 4 | for each: index 8 | term 8 | number 8
+//!         | applied 8 | raft term 8 | number of marks 4 | for each: index 8 | term 8 | number 8
 //! ```
 //!
 //! Numbers are little-endian. Bytes after the last mark are ignored, so that a later release can append.
@@ -33,7 +33,7 @@ pub struct Card {
 pub enum Mismatch {
     /// They have different logs. `None` is a log that has no id yet.
     History { own: Option<LogId>, other: Option<LogId> },
-    /// They have one log, and have applied different entries at `index`, or before it.
+    /// They have one log, and different entries at `index`, or before it.
     Fork { index: u64 },
     /// They know different disks of `member`, which is a third one. So each may have committed entries that the other lacks.
     Split { member: MemberId, own: DiskId, other: DiskId },
@@ -151,7 +151,7 @@ impl Mismatch {
                 describe(other)
             ),
             Self::Fork { index } => format!(
-                "members {own} and {peer} have different histories: they have applied different entries up to {index}, as after a \
+                "members {own} and {peer} have different histories: they have different entries up to {index}, as after a \
                  start on older copies of data directories"
             ),
             Self::Split { member, own: here, other } => format!(

@@ -1,45 +1,55 @@
-//! Shows whether two members of one log have applied the same entries.
+//! Shows whether two members of one log have the same entries.
 //!
 //! Raft takes entries with equal indexes and terms for equal. That fails if members run on older copies of their directories:
-//! they vote again in terms that they have forgotten. Such a fork always begins with an election. So each leader begins its term
-//! with an entry that has a random number, its [`Mark`]. Members that have applied that index must have the same mark there.
+//! they vote again in terms that they have forgotten. Such a fork always begins with an election. So the first entry of each term
+//! has a random number, its [`Mark`]. Without a fork, raft guarantees three things:
+//!
+//! - A term has one leader, and so one mark.
+//! - Members that have applied an index have the same entry there.
+//! - A leader has all entries that were committed before its term, so its mark comes after them.
 
 use serde::{Deserialize, Serialize};
-use urd_store::View;
 use urd_store::history::Mark;
 
-/// The newest marks of a store. A member without a store has none, and agrees with all.
+use crate::published::Published;
+
+/// The newest marks of a member's store and log. A member without a store has none, and agrees with all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marks {
-    /// The index and the term of the store's last entry.
+    /// The index of the store's last entry. Marks after it are only in the log.
     pub applied: u64,
+    /// The member's raft term. No applied entry was committed in a later one.
     pub term: u64,
-    /// In the order of the log. At most [`MARKS_MAX`](urd_store::history::MARKS_MAX).
+    /// In the order of the log. An encoded card has at most [`MARKS_MAX`](urd_store::history::MARKS_MAX).
     pub newest: Vec<Mark>,
 }
 
 impl Marks {
     #[must_use]
-    pub fn of(view: &View) -> Self {
-        let newest = view.members().recorded().marks.clone();
-        Self { applied: view.applied().0, term: view.term().0, newest }
+    pub fn of(published: &Published) -> Self {
+        let view = &published.view;
+        let newest = [&view.members().recorded().marks[..], &published.unapplied_marks].concat();
+        Self { applied: view.applied().0, term: published.term.0, newest }
     }
 
-    /// The first index at which the two stores are known to have different entries.
+    /// The first index at which the two members are known to have forked.
     #[must_use]
     pub fn fork(&self, other: &Self) -> Option<u64> {
-        let lacked_here = other.newest.iter().filter(|mark| self.contradicts(mark));
-        let lacked_there = self.newest.iter().filter(|mark| other.contradicts(mark));
-        lacked_here.chain(lacked_there).map(|mark| mark.index).min()
+        self.contradicted_by(other).chain(other.contradicted_by(self)).min()
     }
 
-    fn contradicts(&self, mark: &Mark) -> bool {
-        // The entry before a mark is of the mark's term too: a leader's first entry is empty.
-        if self.applied.checked_add(1) == Some(mark.index) {
-            return self.term != mark.term;
-        }
-        // A store has dropped its oldest marks, or has lost all on its way through etcd's files.
-        let is_covered = self.newest.first().is_some_and(|oldest| oldest.index <= mark.index);
-        is_covered && mark.index <= self.applied && !self.newest.contains(mark)
+    /// The indexes of those marks of `other` that cannot be of this member's history.
+    fn contradicted_by(&self, other: &Self) -> impl Iterator<Item = u64> {
+        let is_foreign = |mark: &&Mark| {
+            if let Some(own) = self.newest.iter().find(|own| own.term == mark.term) {
+                return own != *mark;
+            }
+            // A store has dropped its oldest marks, or has lost all on its way through etcd's files.
+            let is_covered = self.newest.first().is_some_and(|oldest| oldest.index <= mark.index);
+            // The leader of a later term may rightly have replaced an entry that was not committed.
+            let is_binding = mark.index <= other.applied || mark.term >= self.term;
+            is_covered && is_binding && mark.index <= self.applied
+        };
+        other.newest.iter().filter(is_foreign).map(|mark| mark.index)
     }
 }

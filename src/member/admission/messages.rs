@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 use urd_base::history::{DiskId, LogId};
 use urd_base::identity::Identity;
 use urd_base::ids::{ClusterId, MemberId};
-use urd_store::View;
 use urd_store::history::Seed;
 use urd_store::members::Member;
 
@@ -12,6 +11,7 @@ use super::card::Card;
 use super::founding::{Ballot, Founding, Vote};
 use super::marks::Marks;
 use super::record::DiskRecord;
+use crate::published::Published;
 
 /// A request of a [`Newcomer`](super::Newcomer). A running member responds to each one with [`Response::Running`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,15 +79,16 @@ impl Running {
         2 * running.count() > voters().count()
     }
 
-    /// The response of the member with `identity`, which has `record` and has published `view`.
+    /// The response of the member with `identity`, which has `record`.
     #[must_use]
-    pub fn new(identity: Identity, record: &DiskRecord, view: &View, has_leader: bool) -> Self {
+    pub fn new(identity: Identity, record: &DiskRecord, published: &Published) -> Self {
+        let view = &published.view;
         Self {
             cluster: identity.cluster,
             member: identity.member,
-            card: record.card(identity.member, Marks::of(view)),
+            card: record.card(identity.member, Marks::of(published)),
             founding: record.founding.clone(),
-            has_leader,
+            has_leader: published.leader.is_some(),
             version: view.members().version().0,
             members: view.members().to_vec(),
         }

@@ -11,6 +11,7 @@ use urd_store::members::Member;
 
 use super::rejoin::{Change, Leader, RejoinRequest};
 use super::*;
+use crate::published::Published;
 
 const LOG: LogId = LogId { origin: Origin(1), timeline: Timeline(2), is_late: false };
 
@@ -81,7 +82,7 @@ fn running(id: u64, disks: &[(u64, u64)]) -> Reply {
         ..DiskRecord::new(DiskId(id))
     };
     let identity = Identity { cluster: ClusterId(9), member: MemberId(id) };
-    Ok(Response::Running(Running::new(identity, &record, &store(None).view(), false)))
+    Ok(Response::Running(Running::new(identity, &record, &Published::of_store(&store(None)))))
 }
 
 fn after(rejoins: bool, replies: [Reply; 2]) -> Step {
@@ -140,11 +141,20 @@ fn marks_tell_a_fork_from_a_member_that_lags() {
         assert_eq!((ahead.fork(&lagging), lagging.fork(&ahead)), (None, None));
     }
     let same_term = marks(30, 3, &[(3, 2, 7), (21, 3, 9)]);
-    for forked in [same_term, marks(20, 2, &[(3, 2, 7)]), marks(25, 2, &[(3, 2, 7)])] {
+    let unapplied = marks(19, 3, &[(3, 2, 7), (21, 3, 9)]);
+    for forked in [same_term, unapplied, marks(25, 2, &[(3, 2, 7)])] {
         assert_eq!((ahead.fork(&forked), forked.fork(&ahead)), (Some(21), Some(21)));
     }
     let many: Vec<_> = (100..).take(MARKS_MAX).map(|number| (2 * number, number, 1)).collect();
     assert_eq!(marks(9999, 999, &many).fork(&ahead), None, "the older marks are forgotten");
+}
+
+#[test]
+fn a_new_leader_that_lacks_applied_entries_is_a_fork_before_it_commits() {
+    let elected = marks(9, 3, &[(3, 2, 7), (11, 3, 8)]);
+    assert_eq!(elected.fork(&marks(24, 2, &[(3, 2, 7)])), Some(11));
+    let overtaken_by = marks(24, 4, &[(3, 2, 7), (20, 4, 9)]);
+    assert_eq!(elected.fork(&overtaken_by), None, "a later leader has replaced the entry");
 }
 
 #[test]

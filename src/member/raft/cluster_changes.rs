@@ -1,30 +1,33 @@
-//! Tracks two kinds of entries in the log: membership changes that are not applied yet, and raises of the cluster version.
+//! Tracks three kinds of entries in the log: unapplied membership changes, raises of the cluster version, and unapplied marks.
 //!
 //! A membership change is applied, and its commit reported to other members, only once the commit is durable here; see
 //! "Membership" in [`crate::raft`]. A leader requires a new cluster version of the other members as soon as the
 //! entry that raises it is in its log.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use raft::eraftpb::Entry;
 use urd_base::ids::Index;
 use urd_base::version::Version;
-use urd_store::command::raised_version;
+use urd_store::command::{mark_of, raised_version};
+use urd_store::history::Mark;
 use urd_wal::WriteNumber;
 
 use super::replay;
 
-/// The log's membership changes and raises of the cluster version, each in the log's order.
+/// The log's membership changes, raises of the cluster version and marks, each in the log's order.
 #[derive(Debug, Default)]
 pub(super) struct ClusterChanges {
     /// Unapplied membership changes. Each has the log write that records its commit, once there is one.
     members: VecDeque<(Index, Option<WriteNumber>)>,
     /// Indexes of the entries that raise the cluster version, each with the new version. Applied ones are kept.
     versions: Vec<(Index, Version)>,
+    marks: Arc<[Mark]>,
 }
 
 impl ClusterChanges {
-    /// Records the membership and version changes in new log entries, and forgets those in the entries that they replace.
+    /// Records the changes and marks in new log entries, and forgets those in the entries that they replace.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         while self.members.pop_back_if(|(index, _)| index.0 >= first.index).is_some() {}
@@ -33,6 +36,22 @@ impl ClusterChanges {
         self.versions.retain(|(index, _)| index.0 < first.index);
         let raise = |entry: &Entry| Some((Index(entry.index), raised_version(&entry.data)?));
         self.versions.extend(entries.iter().filter_map(raise));
+        let mut new = entries.iter().filter_map(|entry| mark_of(&entry.data)).peekable();
+        if new.peek().is_some() || self.marks.last().is_some_and(|last| last.index >= first.index) {
+            let kept = self.marks.iter().filter(|mark| mark.index < first.index);
+            self.marks = kept.copied().chain(new).collect();
+        }
+    }
+
+    pub(super) fn marks(&self) -> Arc<[Mark]> {
+        Arc::clone(&self.marks)
+    }
+
+    /// Forgets the marks up to `applied`, which the store has.
+    pub(super) fn forget_marks(&mut self, applied: Index) {
+        if self.marks.first().is_some_and(|first| first.index <= applied.0) {
+            self.marks = self.marks.iter().filter(|mark| mark.index > applied.0).copied().collect();
+        }
     }
 
     /// The highest cluster version that a log entry sets, whether or not that entry is committed.
@@ -76,6 +95,7 @@ impl ClusterChanges {
     pub(super) fn clear(&mut self) {
         self.members.clear();
         self.versions.clear();
+        self.marks = Arc::default();
     }
 }
 

@@ -5,6 +5,7 @@ mod checkpoints;
 mod clock;
 mod elections;
 mod incoming;
+mod marking;
 mod node;
 mod proposals;
 mod removal;
@@ -13,6 +14,8 @@ mod speeds;
 mod stall;
 mod state;
 pub(super) mod writes;
+
+use std::sync::Arc;
 
 use raft::RawNode;
 use raft::eraftpb::Message;
@@ -27,6 +30,7 @@ pub use self::writes::LogWriter;
 
 use urd_base::ids::{Index, MemberId};
 use urd_base::limits::WINDOW_BYTES_MAX;
+use urd_store::history::Mark;
 use urd_store::members::{Member, Members};
 use urd_store::{Statistics, Store, View};
 
@@ -34,6 +38,7 @@ use self::applying::ApplyQueue;
 use self::checkpoints::LogSinceCheckpoint;
 use self::clock::Clock;
 use self::elections::ElectionTimeout;
+use self::marking::Marking;
 use self::node::Stage;
 use self::removal::Removal;
 use self::snapshots::Retention;
@@ -66,6 +71,7 @@ pub struct Driver<D: Disk, P, R> {
     changes: ClusterChanges,
     removal: Removal,
     election_timeout: ElectionTimeout,
+    marking: Marking,
     /// Id of the leader at the last [`Driver::advance`]; 0 for none.
     last_leader: u64,
     clock: Clock,
@@ -155,6 +161,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             changes,
             removal: Removal::default(),
             election_timeout: ElectionTimeout::new(options),
+            marking: Marking::new(options),
             last_leader: 0,
             clock: Clock::new(options),
         };
@@ -180,6 +187,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub(crate) fn campaign_if_alone(&mut self) -> Result<(), Fatal> {
         if self.node.is_alone() && !self.node.must_not_campaign(self.applied()) {
             self.node.raw.campaign()?;
+            self.mark_term();
         }
         Ok(())
     }
@@ -189,6 +197,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub fn tick(&mut self) -> (Vec<UnknownOutcome<P>>, Vec<R>) {
         if !self.node.has_stopped() && !self.node.must_not_campaign(self.applied()) {
             self.disks.tick(&mut self.node, &self.writer, &self.clock);
+            self.mark_term();
         }
         self.election_timeout.apply(&mut self.node.raw.raft, self.disks.speeds.is_own_slow());
         let Clock { now, request_timeout, read_timeout } = &mut self.clock;
@@ -219,6 +228,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             self.removal.record_commit(message.commit);
         }
         let stepped = self.node.raw.step(message);
+        self.mark_term();
         self.election_timeout.apply(&mut self.node.raw.raft, self.disks.speeds.is_own_slow());
         match stepped {
             // A message of a removed member, or a proposal without a leader, is dropped. The sender's request times out.
@@ -370,12 +380,19 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Publishes the applied changes for readers, and returns the newest view.
     pub fn publish(&mut self) -> View {
-        if self.state.publish() && !self.node.is_alone() {
+        let has_changed = self.state.publish();
+        self.changes.forget_marks(self.published().applied());
+        if has_changed && !self.node.is_alone() {
             let (applied, term) = (self.published().applied(), self.published().term());
             let conf_state = conf_state::of_members(self.members());
             self.node.raw.mut_store().set_snapshot(applied.0, term.0, conf_state);
         }
         self.published().clone()
+    }
+
+    /// The marks of the log's entries after the published view.
+    pub fn unapplied_marks(&self) -> Arc<[Mark]> {
+        self.changes.marks()
     }
 
     /// The newest published view.

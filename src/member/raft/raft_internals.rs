@@ -174,6 +174,18 @@ fn messages_of_an_earlier_leadership_stay_queued() {
     assert_eq!(leader.queued(MessageType::MsgAppend), appends);
 }
 
+/// The driver writes a term's mark into the new leader's empty entry, and into the queued appends (`marking`).
+#[test]
+fn the_first_entry_of_a_term_can_be_changed_until_the_next_ready() {
+    let raft = &Member::elected().node.raft;
+    let first = Entry { index: FIRST.0 + 1, term: raft.term, ..Entry::default() };
+    assert_eq!(raft.raft_log.unstable.entries, std::slice::from_ref(&first));
+    assert!(raft.msgs.iter().all(|append| append.entries.last() == Some(&first)));
+    let full = Entry { data: vec![0; 10].into(), ..first };
+    let size = raft::util::entry_approximate_size(&full);
+    assert_eq!(raft.raft_log.unstable.entries_size + 10, size);
+}
+
 /// The driver holds a sole voter's appends back until its vote is durable.
 #[test]
 fn a_sole_voter_sends_appends_before_its_vote_is_durable() {

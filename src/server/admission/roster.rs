@@ -78,7 +78,7 @@ impl Roster {
 
 impl Records for Roster {
     fn card(&self) -> Card {
-        let marks = self.shared.as_ref().map(|shared| Marks::of(&shared.published.load().view));
+        let marks = self.shared.as_ref().map(|shared| Marks::of(&shared.published.load()));
         self.record.borrow().card(self.own, marks.unwrap_or_default())
     }
 

@@ -49,11 +49,11 @@ pub(super) fn has_member(data_dir: &Path) -> Result<bool, DataDirError> {
 /// Finds an earlier release's data: `data_dir/tree` with a checkpoint, or else `data_dir/wal` with a log. Ignores `data_dir/wal`
 /// if `--wal-dir` points to it or into it.
 pub fn data(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
-    let (tree, log) = (tree_dir(data_dir), packed(data_dir));
+    let tree = tree_dir(data_dir);
     if tree.join(CHECKPOINT_FILE).exists() {
         return Some(tree);
     }
-    Some(log).filter(|log| has_log(log) && !contains(log, wal_dir))
+    Some(packed(data_dir)).filter(|log| has_log(log) && !contains(log, wal_dir))
 }
 
 /// Whether `name` in `data_dir` is a symlink, or the placeholder `identity.json`, left by moving the files to `member/urd`.
@@ -95,7 +95,8 @@ pub fn contains(path: &Path, inner: Option<&Path>) -> bool {
 /// Moves an earlier release's files from `data_dir` to `member/urd`, which must have no member, or continues an interrupted
 /// move. The symlinks at the old paths are created separately.
 pub(super) fn move_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
-    let (staging, state) = (data_dir.join(STAGING), nested::directory(data_dir));
+    let staging = data_dir.join(STAGING);
+    let state = nested::directory(data_dir);
     if !is_left(data_dir, IDENTITY) {
         let path = data_dir.join(IDENTITY);
         let bytes = fs::read(&path).map_err(|source| io_error("read", &path, source))?;

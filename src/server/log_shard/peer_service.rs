@@ -108,9 +108,7 @@ impl PeerService {
     /// Tells a newcomer what this member knows of its cluster.
     fn describe(&self) -> ResponseFuture {
         let published = self.shared.published.load();
-        let has_leader = published.leader.is_some();
-        let running =
-            Running::new(self.shared.identity, &self.roster.record(), &published.view, has_leader);
+        let running = Running::new(self.shared.identity, &self.roster.record(), &published);
         let response = wire::encode_response(&Response::Running(running));
         Box::pin(async move { Ok(response) })
     }

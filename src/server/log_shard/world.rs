@@ -70,6 +70,8 @@ pub struct Last {
     is_v2_open: bool,
     /// Whether the store has the id of its log, how many disks it records, and its newest mark. None is ever taken back.
     recorded: (bool, usize, Option<Mark>),
+    /// The newest mark in the log, applied or not.
+    logged_mark: Option<Mark>,
 }
 
 impl World for ServerWorld {
@@ -161,6 +163,7 @@ impl World for ServerWorld {
                 recorded.disks.len(),
                 recorded.marks.last().copied(),
             ),
+            logged_mark: published.unapplied_marks.last().or(recorded.marks.last()).copied(),
             leader: published.leader,
             revision: view.revision(),
             v2_index: view.v2_index(),
@@ -174,6 +177,8 @@ impl World for ServerWorld {
         }
         if now.recorded != last.recorded {
             self.roster.learn(recorded);
+        }
+        if now.recorded != last.recorded || now.logged_mark != last.logged_mark {
             self.transport.show_card();
         }
         if now.is_v2_open && !last.is_v2_open {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use urd_base::identity::Identity;
-use urd_base::ids::{ClusterId, Index, MemberId, Term};
+use urd_base::ids::{ClusterId, MemberId};
 use urd_base::{limits, random, url};
 use urd_client::{Client, tls};
 use urd_config::Config;
@@ -78,15 +78,7 @@ pub fn shared(
         started: unix_nanoseconds(),
         origins: Origins::new(config.cors.clone()),
         allowed_hosts: config.network.allowed_hosts.clone(),
-        published: ArcSwap::from_pointee(Published {
-            view: Store::new().view(),
-            term: Term(0),
-            leader: None,
-            committed: Index(0),
-            sizes: Store::new().statistics(),
-            is_disk_full: false,
-            slow_disks: Arc::default(),
-        }),
+        published: ArcSwap::from_pointee(Published::of_store(&Store::new())),
         is_auth_enabled: AtomicBool::new(false),
         is_serving: AtomicBool::new(false),
         migration: Arc::new(Migration::new(etcd)),

@@ -206,15 +206,7 @@ impl Wake for Woken {
 }
 
 fn published(store: &Store) -> Published {
-    Published {
-        view: store.view(),
-        term: Term(2),
-        leader: Some(MemberId(1)),
-        committed: store.applied(),
-        sizes: store.statistics(),
-        is_disk_full: false,
-        slow_disks: Default::default(),
-    }
+    Published { term: Term(2), leader: Some(MemberId(1)), ..Published::of_store(store) }
 }
 
 impl State for Member {

@@ -115,6 +115,7 @@ impl Process {
             sizes: driver.statistics(),
             is_disk_full: false,
             slow_disks: Arc::default(),
+            unapplied_marks: driver.unapplied_marks(),
         };
         let view = published.view.clone();
         let world = SimulatedWorld::new(settings, sites, published, (rng.u64(..), now));
@@ -154,6 +155,10 @@ impl Process {
 
     fn world(&self) -> &SimulatedWorld {
         self.member.world()
+    }
+
+    pub(super) fn published(&self) -> Rc<Published> {
+        self.world().published()
     }
 
     pub(super) fn leads(&self) -> bool {

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::Instant;
 
-use urd_verify::simulator::disasters::{self, Bug, Counts, Violation};
+use urd_verify::simulator::disasters::{self, Bug, Counts};
 
 use crate::seed::SEED;
 
@@ -22,14 +22,9 @@ pub(crate) fn run(seeds: Range<u64>, bug: Option<Bug>, threads: usize) -> ExitCo
     });
     let mut sum = Counts::new();
     let mut is_violated = false;
-    for outcome in outcomes {
-        match outcome {
-            Ok(counts) => add(&mut sum, counts),
-            Err((seed, violation)) => {
-                println!("seed {seed}: {violation}");
-                is_violated = true;
-            }
-        }
+    for (counts, has_found) in outcomes {
+        add(&mut sum, counts);
+        is_violated |= has_found;
     }
     if !is_violated {
         sum.iter().for_each(|(event, count)| println!("{count:>9} {event}"));
@@ -38,13 +33,29 @@ pub(crate) fn run(seeds: Range<u64>, bug: Option<Bug>, threads: usize) -> ExitCo
     if is_violated == bug.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn work(seeds: impl Iterator<Item = u64>, bug: Option<Bug>) -> Result<Counts, (u64, Violation)> {
+pub(crate) fn print_history(seed: u64, bug: Option<Bug>) {
+    SEED.set(seed);
+    disasters::history(seed, bug).iter().for_each(|line| println!("{line}"));
+}
+
+/// Prints each violation, and returns whether there was one. The search for a planted bug ends with the first.
+fn work(seeds: impl Iterator<Item = u64>, bug: Option<Bug>) -> (Counts, bool) {
     let mut sum = Counts::new();
+    let mut has_found = false;
     for seed in seeds {
         SEED.set(seed);
-        add(&mut sum, disasters::run(seed, bug).map_err(|violation| (seed, violation))?);
+        match disasters::run(seed, bug) {
+            Ok(counts) => add(&mut sum, counts),
+            Err(violation) => {
+                println!("seed {seed}: {violation}");
+                has_found = true;
+            }
+        }
+        if has_found && bug.is_some() {
+            break;
+        }
     }
-    Ok(sum)
+    (sum, has_found)
 }
 
 fn add(sum: &mut Counts, counts: Counts) {

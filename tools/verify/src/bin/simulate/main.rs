@@ -49,20 +49,23 @@ struct Arguments {
     scenario: Option<String>,
 
     /// Run clusters through disasters instead: lost disks, restores, and starts in any order
-    #[arg(long, conflicts_with_all = ["canary", "scenario", "hours", "history", "settings"])]
+    #[arg(long, conflicts_with_all = ["canary", "scenario", "hours", "settings"])]
     disasters: bool,
     /// Plant a bug in the disasters, and succeed if its own check finds it
     #[arg(long, requires = "disasters")]
     bug: Option<Bug>,
-    /// Run the uploaders of several clusters against one bucket instead, with a planted bug if one is named
-    #[arg(long, value_name = "BUG", conflicts_with_all = ["canary", "scenario", "hours", "settings", "history", "disasters"])]
-    bucket: Option<Option<urd_verify::simulator::bucket::Canary>>,
+    /// Run the uploaders of several clusters against one bucket instead
+    #[arg(long, conflicts_with_all = ["canary", "scenario", "hours", "settings", "history", "disasters"])]
+    bucket: bool,
+    /// Plant a bug in the uploaders, and succeed if its own check finds it
+    #[arg(long, requires = "bucket", value_name = "BUG")]
+    uploader_bug: Option<urd_verify::simulator::bucket::Canary>,
 
     /// Seeds to run at once; 0 for as many as there are CPUs
     #[arg(long, default_value_t = 0)]
     threads: usize,
 
-    /// Print the requests and responses when something is violated, and all events
+    /// Print the requests and responses when something is violated, and all events. With --disasters: the first seed's events
     #[arg(long)]
     history: bool,
 
@@ -127,12 +130,14 @@ fn main() -> ExitCode {
         eprintln!("seed {}:", SEED.get());
         usual(info);
     }));
-    if let Some(canary) = arguments.bucket {
-        let seeds = arguments.seed..arguments.seed.saturating_add(arguments.seeds);
-        return bucket::run_seeds(seeds, canary, arguments.threads());
+    let seeds = arguments.seed..arguments.seed.saturating_add(arguments.seeds);
+    if arguments.bucket {
+        return bucket::run_seeds(seeds, arguments.uploader_bug, arguments.threads());
+    }
+    if arguments.disasters && arguments.history {
+        disasters::print_history(arguments.seed, arguments.bug);
     }
     if arguments.disasters {
-        let seeds = arguments.seed..arguments.seed.saturating_add(arguments.seeds);
         return disasters::run(seeds, arguments.bug, arguments.threads());
     }
 

@@ -12,7 +12,7 @@ use crate::simulator::world::{Effects, Sent};
 
 /// The card of a machine's member, as the planted bug leaves it.
 pub(super) fn card(machine: &Machine, bug: Option<Bug>) -> Option<Card> {
-    let marks = machine.process().map(|process| Marks::of(&process.view));
+    let marks = machine.process().map(|process| Marks::of(&process.published()));
     let card = machine.directory.record.as_ref()?.card(machine.id()?, marks.unwrap_or_default());
     Some(match bug {
         Some(Bug::FollowAnyLeader | Bug::InstallAnySnapshot) => Card::default(),

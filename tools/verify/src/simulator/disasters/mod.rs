@@ -12,6 +12,7 @@
 mod checks;
 mod directory;
 mod faults;
+mod history;
 mod links;
 mod network;
 mod operator;
@@ -20,6 +21,7 @@ mod starts;
 mod steps;
 
 pub use self::checks::{Bug, Check, Violation};
+use self::history::History;
 pub use self::site::Counts;
 use self::site::Site;
 
@@ -29,15 +31,31 @@ use self::site::Site;
 /// The first violation.
 pub fn run(seed: u64, bug: Option<Bug>) -> Result<Counts, Violation> {
     let mut site = Site::new(seed, bug);
-    for _ in 0..site.steps_with_faults() {
-        faults::inject(&mut site);
-        steps::step(&mut site)?;
-        operator::act(&mut site);
-    }
-    if bug.is_none() {
-        operator::recover(&mut site)?;
-    }
+    play(&mut site)?;
     Ok(site.counts)
+}
+
+/// Runs one seed until its end or its first violation, and returns what has happened, one event a line.
+#[must_use]
+pub fn history(seed: u64, bug: Option<Bug>) -> Vec<String> {
+    let mut site = Site::new(seed, bug);
+    site.history = Some(History::default());
+    let violation = play(&mut site).err();
+    let mut lines = site.history.unwrap_or_default().lines;
+    lines.extend(violation.map(|violation| violation.to_string()));
+    lines
+}
+
+fn play(site: &mut Site) -> Result<(), Violation> {
+    for _ in 0..site.steps_with_faults() {
+        faults::inject(site);
+        steps::step(site)?;
+        operator::act(site);
+    }
+    if site.bug.is_none() {
+        operator::recover(site)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

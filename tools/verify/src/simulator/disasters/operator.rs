@@ -8,6 +8,7 @@ use urd_store::command::{Command, MemberAdd};
 use super::checks::{Check, Violation};
 use super::directory::Directory;
 use super::faults::exchange;
+use super::history::describe;
 use super::site::{Site, State, TICK};
 use super::steps;
 
@@ -131,22 +132,4 @@ fn is_ready_within(site: &mut Site, steps: u64) -> Result<bool, Violation> {
         }
     }
     Ok(false)
-}
-
-fn describe(site: &Site) -> String {
-    let states = site.machines.iter().map(|machine| match &machine.state {
-        State::Down(_) => format!("down, refused as {:?}", machine.refused_as),
-        State::Starting(starting) => format!("starting: {:?}", starting.step),
-        State::Running(running) => {
-            let view = &running.process.view;
-            let leader = running.process.leader();
-            format!(
-                "{:?} at {}, led by {leader:?}, with {:?}",
-                machine.id(),
-                view.applied(),
-                view.members().conf()
-            )
-        }
-    });
-    states.map(|state| format!("\n  {state}")).collect()
 }

@@ -15,6 +15,7 @@ use urd_wal::disk::memory::Survival;
 
 use super::checks::{Bug, Checks};
 use super::directory::Directory;
+use super::history::History;
 use super::network::Links;
 use crate::simulator::calls::CallId;
 use crate::simulator::job::Job;
@@ -130,6 +131,8 @@ pub(super) struct Site {
     pub(super) detached: Vec<(usize, Directory)>,
     pub(super) copies: Vec<(usize, Directory)>,
     pub(super) counts: Counts,
+    /// Kept only on request.
+    pub(super) history: Option<History>,
 }
 
 impl Site {
@@ -184,6 +187,7 @@ impl Site {
             detached: Vec::new(),
             copies: Vec::new(),
             counts: Counts::new(),
+            history: None,
         }
     }
 
@@ -193,6 +197,9 @@ impl Site {
 
     pub(super) fn count(&mut self, event: &'static str) {
         *self.counts.entry(event).or_default() += 1;
+        if let Some(history) = &mut self.history {
+            history.lines.push(format!("{}: {event}", self.now));
+        }
     }
 
     pub(super) fn elapsed(&self) -> Duration {

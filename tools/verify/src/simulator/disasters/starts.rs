@@ -153,7 +153,7 @@ fn respond(site: &mut Site, peer: usize, request: &Request) -> Option<Response> 
     let process = machine.process()?;
     let identity = machine.directory.membership.as_ref()?.identity;
     let record = machine.directory.record.as_ref()?;
-    let mut running = Running::new(identity, record, &process.view, process.leader().is_some());
+    let mut running = Running::new(identity, record, &process.published());
     if site.bug == Some(Bug::ForgetDisks) {
         running.card.disks.clear();
         running.members.iter_mut().for_each(|member| member.client_ur_ls.clear());

@@ -25,6 +25,9 @@ pub(super) fn step(site: &mut Site) -> Result<(), Violation> {
             State::Running(_) => run(site, machine)?,
         }
     }
+    if let Some(history) = &mut site.history {
+        history.observe(site.now, &site.machines);
+    }
     Ok(())
 }
 

@@ -1,0 +1,66 @@
+//! Writes a leader's [mark](crate::admission::Marks) into the first entry of its term.
+
+use raft::StateRole;
+use raft::eraftpb::{Entry, EntryType};
+use urd_base::random::SplitMix64;
+use urd_base::version::Feature;
+use urd_store::command::{BatchBuilder, Command};
+use urd_store::history::{Identify, Mark};
+use urd_wal::disk::Disk;
+
+use super::super::options::Options;
+use super::Driver;
+
+pub(super) struct Marking {
+    random: SplitMix64,
+    /// The last term that this member has marked.
+    marked: u64,
+}
+
+impl Marking {
+    pub(super) fn new(options: &Options) -> Self {
+        let seed = SplitMix64::new(options.start_id).draw() ^ options.member.0;
+        Self { random: SplitMix64::new(seed), marked: 0 }
+    }
+}
+
+impl<D: Disk, P, R> Driver<D, P, R> {
+    /// Marks a leader's term, unless it has a mark. Call it after each step of raft-rs that can win an election.
+    ///
+    /// raft-rs begins a term with an empty entry, and has queued the appends for it. The mark becomes the data of that entry, so
+    /// no log has an entry of the term without the mark. The term in which the cluster version is raised gets a further entry.
+    pub(super) fn mark_term(&mut self) {
+        let raft = &self.node.raw.raft;
+        let term = raft.term;
+        if raft.state != StateRole::Leader
+            || self.marking.marked == term
+            || !self.members().version().has(Feature::Histories)
+        {
+            return;
+        }
+        let is_blank = |entry: &Entry| {
+            entry.term == term
+                && entry.data.is_empty()
+                && entry.entry_type == EntryType::EntryNormal
+        };
+        let has_blank = raft.raft_log.unstable.entries.last().is_some_and(is_blank);
+        if !has_blank && self.append_empty_entry().is_none() {
+            return;
+        }
+        let index = self.node.last_index().0;
+        let mark = Mark { index, term, number: self.marking.random.draw() };
+        let mut batch = BatchBuilder::default();
+        batch.append_command(&Command::Identify(Identify::of_mark(mark)));
+        let data = batch.finish();
+        let raft = &mut self.node.raw.raft;
+        let unstable = &mut raft.r.raft_log.unstable;
+        unstable.entries_size += data.len();
+        let queued = raft.msgs.iter_mut().filter_map(|message| message.entries.last_mut());
+        for entry in unstable.entries.last_mut().into_iter().chain(queued) {
+            if entry.index == index && entry.term == term {
+                entry.data = data.clone();
+            }
+        }
+        self.marking.marked = term;
+    }
+}
