@@ -93,7 +93,6 @@ pub use self::world::{
 use std::sync::Arc;
 
 use urd_base::error::Unavailable;
-use urd_wal::Waiting;
 
 use crate::checkpoints::Checkpoints;
 use crate::commit_notices::CommitNotices;
@@ -103,7 +102,6 @@ use crate::membership::{Membership, unconnected_followers};
 use crate::peers::Peers;
 use crate::prefetch::Prefetch;
 use crate::proposals::Proposals;
-use crate::raft::Write;
 use crate::reads::{Reads, end_read};
 use crate::snapshots::Snapshots;
 use crate::stopping::Stopping;
@@ -238,7 +236,7 @@ impl<W: World> Member<W> {
         self.world.measure(Measurement::ReadsRepeated(again.len()));
         self.reads.extend(again);
         if let Some(write) = self.driver.write_sync_marker() {
-            self.write(write, Waiting::Task, true)?;
+            self.world.write(write);
         }
         let timeout = self.settings.request_timeout;
         let late = self.reads.take_overdue(now, timeout);
@@ -265,21 +263,10 @@ impl<W: World> Member<W> {
         Ok(())
     }
 
-    fn write(
-        &mut self,
-        write: Write,
-        waiting: Waiting,
-        after_messages: bool,
-    ) -> Result<(), Failure> {
-        let Some(written) = self.world.write(write, waiting, after_messages) else { return Ok(()) };
-        self.timings.commit.pause(written.ended.duration_since(written.begun));
-        self.written(written)
-    }
-
     fn written(&mut self, written: Written) -> Result<(), Failure> {
-        let Written { result, waiting, bytes, begun, ended } = written;
+        let Written { result, bytes, begun, ended } = written;
         let took = ended.duration_since(begun);
-        self.timings.writes.record(waiting, took, ended);
+        self.timings.writes.record(took, ended);
         self.world.measure(Measurement::LogWrite { took, bytes });
         let messages = self.driver.write_completed(result?);
         self.world.send(messages);

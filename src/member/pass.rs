@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use raft::eraftpb::{Message, MessageType};
 use urd_base::error::Unavailable;
-use urd_wal::Waiting;
 
 use crate::Member;
 use crate::applied::Applied;
@@ -16,9 +15,6 @@ use crate::slow::SlowEntry;
 use crate::stages::Stages;
 use crate::waiters::{Owner, Part, Proposal, Purpose};
 use crate::world::{Measurement, PeerEvent, RequestId, Response, World};
-
-/// A follower blocks its thread during a log write only if the appended entries have at most this many bytes.
-const LONE_APPEND_BYTES_MAX: usize = 16 * 1024;
 
 /// Time that a pass may spend on applying entries. The clock is checked between slices of that work (turns).
 const TURNS_TIME: Duration = Duration::from_millis(5);
@@ -48,7 +44,6 @@ impl<W: World> Member<W> {
             // Skip the pass during the installation of a snapshot: a stepped message could make raft refuse that snapshot.
             return Ok(next);
         }
-        self.timings.has_served_reads = self.world.has_served_reads();
         self.step_peers(&mut applied, &mut next)?;
         self.reads.request_index(&self.world, &self.settings, &mut self.driver, &mut self.leases);
         self.queue_own_proposals(&mut next);
@@ -72,8 +67,7 @@ impl<W: World> Member<W> {
         self.prefetch.limit_apply(&self.world, &mut self.driver);
         self.timings.turns_until = self.world.now() + TURNS_TIME;
         self.driver.apply_queue().set_work(self.settings.bounds.apply_work);
-        let waiting = if self.is_lone_append() { Waiting::Thread } else { Waiting::Task };
-        self.drive(waiting, applied)
+        self.drive(applied)
     }
 
     /// Queues the expiry of leases and of v2's nodes, and proposes membership changes.
@@ -100,14 +94,13 @@ impl<W: World> Member<W> {
     /// Proposes the queued batches, and drives raft after each entry. Then starts to prefetch for the unapplied entries.
     fn replicate(&mut self, applied: &mut Applied, next: &mut Next) -> Result<(), Failure> {
         loop {
-            let waiting = if self.is_lone_request() { Waiting::Thread } else { Waiting::Task };
             let Self { world, settings, driver, upkeep, .. } = self;
             let proposed = self.proposals.propose(world, settings, driver, upkeep);
             let has_taken = proposed.unwrap_or_else(|(unavailable, parts)| {
                 self.fail(parts, unavailable);
                 true
             });
-            self.drive(waiting, applied)?;
+            self.drive(applied)?;
             if !has_taken {
                 break;
             }
@@ -234,7 +227,7 @@ impl<W: World> Member<W> {
     }
 
     /// Drives raft until it has nothing to do.
-    fn drive(&mut self, waiting: Waiting, applied: &mut Applied) -> Result<(), Failure> {
+    fn drive(&mut self, applied: &mut Applied) -> Result<(), Failure> {
         loop {
             if self.driver.node().committed() > self.driver.applied() {
                 self.timings.commit.begin(|| self.world.now());
@@ -245,14 +238,13 @@ impl<W: World> Member<W> {
             {
                 self.driver.apply_queue().grant_turn();
             }
-            let Some(ready) = self.driver.advance(waiting)? else { return Ok(()) };
+            let Some(ready) = self.driver.advance()? else { return Ok(()) };
             // `ready.messages`, mostly a leader's appends, leave before the log write: they do not depend on this member's disk.
             let messages = self.notices.hold_back(ready.messages, self.world.now());
-            let has_messages = !messages.is_empty();
             self.world.require_version(self.driver.required_version());
             self.world.send(messages);
             if let Some(write) = ready.write {
-                self.write(write, waiting, has_messages)?;
+                self.world.write(write);
             }
             for (message, view) in ready.snapshots {
                 self.world.send_snapshot(message, view);
@@ -349,29 +341,5 @@ impl<W: World> Member<W> {
         }
         self.v2_expiry.update_first(self.driver.published());
         has_leases || self.v2_expiry.wants_to_propose(now, self.world.unix_nanoseconds())
-    }
-
-    /// Whether the log shard should block during the next log write: one request is its only work, and writes are fast. This does
-    /// not delay a request that arrives meanwhile, since a small log write begins only after the previous one has ended.
-    fn is_lone_request(&self) -> bool {
-        self.proposals.has_one_request()
-            && (self.driver.node().is_alone() || self.driver.node().leads())
-            && self.may_wait_for_a_write()
-    }
-
-    /// Whether a follower's thread should block for the next log write: a few entries are the only work, and writes are fast. The
-    /// acknowledgement then leaves without a detour through io_uring and the executor.
-    fn is_lone_append(&self) -> bool {
-        (1..=LONE_APPEND_BYTES_MAX).contains(&self.peers.appended_bytes())
-            && self.proposals.is_empty()
-            && !self.driver.node().leads()
-            && self.may_wait_for_a_write()
-    }
-
-    fn may_wait_for_a_write(&self) -> bool {
-        self.driver.writer().writes_in_flight() == 0
-            && !self.prefetch.is_on()
-            && !self.timings.has_served_reads
-            && self.timings.writes.is_worth_the_thread(self.world.now())
     }
 }

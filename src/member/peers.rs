@@ -32,10 +32,6 @@ impl Peers {
         self.events.push_back(event);
     }
 
-    pub(super) fn appended_bytes(&self) -> usize {
-        self.appended_bytes
-    }
-
     pub(super) fn begin_pass(&mut self) {
         debug_assert!(self.waiting.is_empty(), "invariant: the last pass has seen all events");
         (self.appended_entries, self.appended_bytes) = (0, 0);

@@ -64,10 +64,6 @@ impl Proposals {
         self.queue.is_empty()
     }
 
-    pub(super) fn has_one_request(&self) -> bool {
-        self.requests == 1
-    }
-
     /// Whether the queue should become an entry now, while `writes` log writes are in flight.
     fn is_worth_a_write(&self, writes: usize, is_disk_stuck: bool) -> bool {
         match writes {
@@ -260,6 +256,6 @@ mod tests {
         proposals.push(now, Owner::Shard { shard: 0, key: 1 }, batch(1));
         proposals.push(now, Owner::Lessor(Term(3)), batch(1));
         assert_eq!(owners(&proposals.take_lessors()), [99]);
-        assert!(proposals.take_lessors().is_empty() && proposals.has_one_request());
+        assert!(proposals.take_lessors().is_empty() && proposals.requests == 1);
     }
 }

@@ -10,16 +10,13 @@ use super::write_times::WriteTimes;
 pub(super) struct Timings {
     pub(super) writes: WriteTimes,
     pub(super) commit: Commit,
-    /// Whether the log shard has served reads since the previous pass. If so, it avoids blocking log writes, which delay reads.
-    pub(super) has_served_reads: bool,
     /// Deadline for applying entries in the current pass of the member's loop. No further slice of that work begins after it.
     pub(super) turns_until: Instant,
 }
 
 impl Timings {
     pub(super) fn new(now: Instant) -> Self {
-        let (writes, commit) = (WriteTimes::new(now), Commit::default());
-        Self { writes, commit, has_served_reads: false, turns_until: now }
+        Self { writes: WriteTimes::default(), commit: Commit::default(), turns_until: now }
     }
 }
 
@@ -30,8 +27,6 @@ impl Timings {
 pub(super) struct Commit {
     /// Since when committed entries wait to be applied and published.
     since: Option<Instant>,
-    /// Time spent in blocking log writes while committed entries waited to be published. It is subtracted from their wait.
-    writing: Duration,
     /// The index of the last raft entry that was applied and made visible to readers.
     published: Index,
 }
@@ -49,13 +44,7 @@ impl Commit {
     pub(super) fn begin(&mut self, now: impl FnOnce() -> Instant) {
         if self.since.is_none() {
             self.since = Some(now());
-            self.writing = Duration::ZERO;
         }
-    }
-
-    /// Subtracts `took`, for which the thread was blocked in a log write, from the measured wait of committed entries.
-    pub(super) fn pause(&mut self, took: Duration) {
-        self.writing += took;
     }
 
     /// Returns how long committed entries have waited to be published, and stops the timer. It keeps running if `applied` has not
@@ -64,7 +53,7 @@ impl Commit {
         let Some(since) = self.since else {
             return Took { duration: Duration::ZERO, is_published: false };
         };
-        let duration = now.duration_since(since).saturating_sub(self.writing);
+        let duration = now.duration_since(since);
         let is_published = std::mem::replace(&mut self.published, applied) != applied;
         if is_published || !may_wait {
             self.since = None;
@@ -78,15 +67,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_commit_is_measured_without_the_writes_of_the_thread() {
+    fn a_commit_is_measured_from_its_first_entry() {
         let start = Instant::now();
         let at = |millis| move || start + Duration::from_millis(millis);
         let mut commit = Commit::default();
         commit.begin(at(0));
         commit.begin(at(5));
-        commit.pause(Duration::from_millis(3));
         let took = commit.end(at(10)(), Index(7), false);
-        assert_eq!(took, Took { duration: Duration::from_millis(7), is_published: true });
+        assert_eq!(took, Took { duration: Duration::from_millis(10), is_published: true });
         assert!(!commit.end(at(20)(), Index(7), false).is_published, "nothing was committed");
     }
 

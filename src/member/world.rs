@@ -18,7 +18,7 @@ use urd_store::members::Members;
 use urd_store::tree::Format;
 use urd_store::{Outcome, View};
 use urd_wal::disk::Disk;
-use urd_wal::{Completed, Prepared, Waiting, WriteError};
+use urd_wal::{Completed, Prepared, WriteError};
 
 use crate::applied::Applied;
 use crate::lease_request::{LeaseRequest, LeaseResponse};
@@ -144,7 +144,6 @@ pub enum PeerEvent {
 /// A write to the log that has completed or failed.
 pub struct Written {
     pub result: Result<Completed, WriteError>,
-    pub waiting: Waiting,
     /// Total payload bytes of the raft entries in this WAL write.
     pub bytes: usize,
     pub begun: Instant,
@@ -216,9 +215,8 @@ pub trait World: 'static {
     /// Runs `job` in the background, and delivers the event that it returns to the member.
     fn spawn(&self, job: impl Future<Output = Event<Self::Disk>> + 'static);
 
-    /// Starts a WAL write. Returns its result if it completes at once; otherwise [`Event::Written`] follows. With
-    /// `after_messages`, the write begins only after the raft messages of this pass of the member's loop have left.
-    fn write(&self, write: Write, waiting: Waiting, after_messages: bool) -> Option<Written>;
+    /// Starts a WAL write. [`Event::Written`] follows.
+    fn write(&self, write: Write);
     /// Prepares the data directory for a checkpoint in `format`. The future must complete before the checkpoint is written.
     fn prepare_checkpoint(&self, format: Format) -> impl Future<Output = ()> + 'static;
 
@@ -226,8 +224,6 @@ pub trait World: 'static {
     fn is_under_memory_pressure(&self, view: &View) -> bool;
     /// Runs `work`, which reads pages, on another thread. [`Event::Prefetched`] follows with its result.
     fn prefetch(&self, work: impl FnOnce() -> Prefetched + Send + 'static);
-    /// Whether the member's thread has served reads since the last call.
-    fn has_served_reads(&self) -> bool;
 
     /// Sends a response to a shard.
     fn respond(&self, shard: usize, response: Response);

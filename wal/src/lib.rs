@@ -84,7 +84,7 @@ pub use known_end::KnownEnd;
 pub use log::check::Checked;
 pub use log::offline::Offline;
 pub use log::read::Entries;
-pub use log::{Log, Recovered, Waiting, Write};
+pub use log::{Log, Recovered, Write};
 pub use options::Options;
 pub use segment::{OWNER_PREFIX, OWNER_SUFFIX, Prepare, Prepared, is_owner_file};
 pub use writer::{Completed, ENTRY_BYTES, Entry, WriteNumber};

@@ -113,16 +113,6 @@ impl<F> Default for Files<F> {
     }
 }
 
-/// Whether a write blocks the thread or a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Waiting {
-    /// Only the task that runs the write waits. Its thread continues with other tasks.
-    Task,
-    /// The log write blocks the whole thread, and completes at its future's first poll. This saves most of a small write's
-    /// software overhead: the round trip through the executor and, on many devices, through a kernel worker thread.
-    Thread,
-}
-
 /// An accepted append. Until `done` has completed, its bytes may or may not be on the disk.
 #[must_use = "nothing is written until `done` is run"]
 pub struct Write<F> {
@@ -222,7 +212,7 @@ impl<D: Disk> Log<D> {
         self.files.ready.push_back(first);
         self.roll();
         let file = self.disk.path(&segment::segment_name(self.tail().header.id));
-        let write = self.encode(Waiting::Task, None, &[]);
+        let write = self.encode(None, &[]);
         let completed = write.done.await.map_err(|error| {
             let source = error.into_source();
             FileError { action: "write the opening", file, source }
@@ -300,8 +290,7 @@ impl<D: Disk> Log<D> {
         free - kept - extra.bytes() - format::frame_bytes(HARD_STATE_BYTES_MAX)
     }
 
-    /// From now on, a write that finds the disk full does not fail, but waits for [`Log::repeat_writes`]. That includes a write
-    /// with [`Waiting::Thread`], which then is not complete at its first poll.
+    /// From now on, a write that finds the disk full does not fail, but waits for [`Log::repeat_writes`].
     pub fn let_writes_wait_for_space(&mut self) {
         self.space.is_awaited.set(true);
     }
@@ -342,17 +331,6 @@ impl<D: Disk> Log<D> {
         entries: &[Entry<'_>],
     ) -> Result<Write<impl Future<Output = Result<Completed, WriteError>> + use<D>>, AppendError>
     {
-        self.append_waiting(Waiting::Task, hard_state, entries)
-    }
-
-    /// Appends like [`Log::append`]. `waiting` chooses whether the write blocks only its task or the whole thread.
-    pub fn append_waiting(
-        &mut self,
-        waiting: Waiting,
-        hard_state: Option<&[u8]>,
-        entries: &[Entry<'_>],
-    ) -> Result<Write<impl Future<Output = Result<Completed, WriteError>> + use<D>>, AppendError>
-    {
         self.check_entries(entries);
         if self.failed.get() {
             return Err(AppendError::Failed);
@@ -374,7 +352,7 @@ impl<D: Disk> Log<D> {
         if self.space_for(batch.bytes(), purpose)? == Target::Next {
             self.roll();
         }
-        Ok(self.encode(waiting, hard_state, entries))
+        Ok(self.encode(hard_state, entries))
     }
 
     /// Appends an empty write to an idle log, as proof that earlier writes were durable. Without it, recovery would take damage
@@ -390,7 +368,7 @@ impl<D: Disk> Log<D> {
         if self.space_for(Batch::default().bytes(), Use::Entries).ok()? == Target::Next {
             self.roll();
         }
-        Some(self.encode(Waiting::Task, None, &[]))
+        Some(self.encode(None, &[]))
     }
 
     /// Records that a write is durable. Returns the number up to which all writes are durable, and so may be acknowledged.
@@ -498,7 +476,7 @@ impl<D: Disk> Log<D> {
         let last = Batch { restart: self.pending_restart(), ..Batch::default() };
         if self.space_for(last.bytes(), Use::Kept) == Ok(Target::Tail) {
             let is_awaited = self.space.is_awaited.replace(false);
-            match self.encode(Waiting::Task, None, &[]).done.await {
+            match self.encode(None, &[]).done.await {
                 Ok(completed) => drop(self.window.complete(completed.number)),
                 Err(error) if is_awaited && error.is_full() => {}
                 Err(error) => return Err(error.into()),
@@ -607,7 +585,6 @@ impl<D: Disk> Log<D> {
     /// Encodes a write for the current segment, and records where its entries are. The caller has checked that it fits.
     fn encode(
         &mut self,
-        waiting: Waiting,
         hard_state: Option<&[u8]>,
         entries: &[Entry<'_>],
     ) -> Write<impl Future<Output = Result<Completed, WriteError>> + use<D>> {
@@ -653,7 +630,7 @@ impl<D: Disk> Log<D> {
             self.restart_pending = false;
             self.restarted_by = number;
         }
-        Write { number, done: self.write(waiting, number, seat.at.offset, buffer) }
+        Write { number, done: self.write(number, seat.at.offset, buffer) }
     }
 
     fn advance(&mut self, bytes: usize, last: Option<u64>) {
@@ -666,7 +643,6 @@ impl<D: Disk> Log<D> {
     /// The future that writes `buffer` to the current segment. If it fails or is dropped early, the log accepts no more writes.
     fn write(
         &self,
-        waiting: Waiting,
         number: WriteNumber,
         offset: u32,
         buffer: D::Buffer,
@@ -685,10 +661,7 @@ impl<D: Disk> Log<D> {
                 Err(source) => Err(WriteError::Io { file: name(), offset, bytes, source }),
             };
             let kept = space.map(|space| (space, buffer.clone()));
-            let written = check(match waiting {
-                Waiting::Task => file.write(at, buffer).await,
-                Waiting::Thread => file.write_waiting(at, &buffer),
-            });
+            let written = check(file.write(at, buffer).await);
             match (written, kept) {
                 (Err(error), Some((space, buffer))) => {
                     let again = async || check(file.write(at, buffer.clone()).await);

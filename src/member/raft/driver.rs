@@ -20,7 +20,7 @@ use std::sync::Arc;
 use raft::RawNode;
 use raft::eraftpb::Message;
 use urd_wal::disk::Disk;
-use urd_wal::{CloseError, Completed, Entries, Log, Recovered, Waiting};
+use urd_wal::{CloseError, Completed, Entries, Log, Recovered};
 
 pub use self::checkpoints::LogSize;
 pub use self::node::{Follower, Node};
@@ -263,9 +263,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         output.messages
     }
 
-    /// Handles one `Ready` of raft-rs and applies committed entries. Returns `None` if there was nothing to do. If the result has
-    /// a log write, `waiting` says whether that write will block the whole thread or only a task.
-    pub fn advance(&mut self, waiting: Waiting) -> Result<Option<Output<P, R>>, Fatal> {
+    /// Handles one `Ready` of raft-rs and applies committed entries. Returns `None` if there was nothing to do.
+    pub fn advance(&mut self) -> Result<Option<Output<P, R>>, Fatal> {
         let has_ready = !self.node.has_stopped() && self.node.raw.has_ready();
         let can_apply = || self.queue.has_turn() && self.has_entry_to_apply();
         if !has_ready && !can_apply() && !self.removal.may_leave(&self.node) {
@@ -273,7 +272,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         let mut output = Output::default();
         if has_ready {
-            self.handle_ready(waiting, &mut output)?;
+            self.handle_ready(&mut output)?;
         }
         self.apply(&mut output)?;
         if self.removal.may_leave(&self.node) {
@@ -296,7 +295,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// Handles one `Ready`: sends or holds its messages, begins its log write, and queues its committed entries.
-    fn handle_ready(&mut self, waiting: Waiting, output: &mut Output<P, R>) -> Result<(), Fatal> {
+    fn handle_ready(&mut self, output: &mut Output<P, R>) -> Result<(), Fatal> {
         self.node.drop_former_snapshots();
         let mut ready = self.node.raw.ready();
         let messages = ready.take_messages();
@@ -316,7 +315,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let committed = self.node.committed().0;
         let must_write = ready.must_sync()
             || self.writer.has_unwritten_hard_state() && self.changes.needs_commit_write(committed);
-        output.write = self.writer.append(waiting, &entries, must_write, self.clock.now)?;
+        output.write = self.writer.append(&entries, must_write, self.clock.now)?;
         if let Some(write) = &output.write {
             self.since_checkpoint.size.add(entries.len() as u64, write.bytes);
         }

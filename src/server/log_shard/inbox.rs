@@ -20,8 +20,6 @@ use crate::system::memory_pressure::Prefetcher;
 pub struct Inbox {
     events: RefCell<VecDeque<Event<runtime::Disk>>>,
     signal: Signal,
-    /// Set when the log shard's executor serves a `Range` request. The member reads and clears it in each pass.
-    pub has_served_reads: Cell<bool>,
     /// Requests of peers that wait for the member's response.
     tickets: RefCell<Slab<oneshot::Sender<PeerResponse>>>,
     /// Reports the outcome of the most recently received snapshot to the task that waits for it.
@@ -38,7 +36,6 @@ impl Inbox {
         Self {
             events: RefCell::default(),
             signal: Signal::default(),
-            has_served_reads: Cell::new(false),
             tickets: RefCell::default(),
             snapshot_outcome: RefCell::default(),
             log: Cell::default(),

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use raft::eraftpb::Message;
@@ -26,7 +25,6 @@ use urd_store::command::Batch;
 use urd_store::history::Mark;
 use urd_store::members::Members;
 use urd_store::tree::Format;
-use urd_wal::Waiting;
 
 use super::inbox::Inbox;
 use super::snapshots;
@@ -90,29 +88,12 @@ impl World for ServerWorld {
         runtime::spawn_local(async move { inbox.push(job.await) }).detach();
     }
 
-    fn write(&self, mut write: Write, waiting: Waiting, after_messages: bool) -> Option<Written> {
-        let bytes = write.bytes;
-        if waiting == Waiting::Thread && !after_messages {
-            let begun = Instant::now();
-            let polled = write.done.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-            // A blocking log write finishes in its first poll. Only on a full disk it stays pending, and moves to a spawned task.
-            if let Poll::Ready(result) = polled {
-                return Some(Written { result, waiting, bytes, begun, ended: Instant::now() });
-            }
-        }
-        let inbox = Rc::clone(&self.inbox);
-        runtime::spawn_local(async move {
-            if waiting == Waiting::Thread {
-                // Yield before the log write blocks this thread, so that other tasks first send the queued raft messages.
-                futures_lite::future::yield_now().await;
-            }
+    fn write(&self, write: Write) {
+        self.spawn(async move {
             let begun = Instant::now();
             let result = write.done.await;
-            let written = Written { result, waiting, bytes, begun, ended: Instant::now() };
-            inbox.push(Event::Written(written));
-        })
-        .detach();
-        None
+            Event::Written(Written { result, bytes: write.bytes, begun, ended: Instant::now() })
+        });
     }
 
     /// Raises the format in `identity.json` before a checkpoint is written that Urd's first release cannot read.
@@ -142,10 +123,6 @@ impl World for ServerWorld {
     fn prefetch(&self, work: impl FnOnce() -> Prefetched + Send + 'static) {
         let done = self.inbox.prefetcher.run(work);
         self.spawn(async move { Event::Prefetched(done.await) });
-    }
-
-    fn has_served_reads(&self) -> bool {
-        self.inbox.has_served_reads.take()
     }
 
     fn respond(&self, shard: usize, response: Response) {

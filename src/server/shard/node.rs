@@ -252,9 +252,6 @@ impl Upkeep for Shard {
 
     fn count_range(&self) {
         self.ranges.set(self.ranges.get() + 1);
-        if let Uplink::Local(inbox) = &self.uplink {
-            inbox.has_served_reads.set(true);
-        }
     }
 
     fn measure(&self, read: Measured, took: Duration) {

@@ -105,9 +105,6 @@ pub trait File: 'static {
     /// Writes the buffer at `offset` and returns how many bytes were written.
     fn write(&self, offset: u64, buffer: Self::Buffer) -> impl Future<Output = io::Result<usize>>;
 
-    /// Writes the buffer at `offset`, blocking the thread, and returns how many bytes were written.
-    fn write_waiting(&self, offset: u64, buffer: &Self::Buffer) -> io::Result<usize>;
-
     /// Writes each piece at its offset, in order, to a file from [`Disk::open_cached`], maybe on another thread. An error has the
     /// failed piece's offset. May sync after every `at_once` bytes, so that no large flush delays writes to other files.
     fn write_pieces(

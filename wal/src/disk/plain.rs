@@ -87,11 +87,7 @@ impl File for PlainFile {
     type Buffer = Vec<u8>;
 
     async fn write(&self, offset: u64, buffer: Vec<u8>) -> io::Result<usize> {
-        self.write_waiting(offset, &buffer)
-    }
-
-    fn write_waiting(&self, offset: u64, buffer: &Vec<u8>) -> io::Result<usize> {
-        self.0.write_all_at(buffer, offset)?;
+        self.0.write_all_at(&buffer, offset)?;
         Ok(buffer.len())
     }
 

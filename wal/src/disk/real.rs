@@ -165,10 +165,6 @@ impl<T: Threads> File for RealFile<T> {
         }
     }
 
-    fn write_waiting(&self, offset: u64, buffer: &RealBuffer) -> io::Result<usize> {
-        write_at(&self.file, offset, buffer.as_ref())
-    }
-
     /// Writes each piece at its offset, on a helper thread. io_uring made checkpoints ten times slower: it hands buffered ext4
     /// writes to kernel workers one by one, and each write then waits for a busy shard.
     async fn write_pieces(

@@ -13,7 +13,7 @@ use std::task::{Context, Poll, Waker};
 
 use super::*;
 use crate::disk::memory::Survival;
-use crate::{AppendError, Position, Prepared, Waiting};
+use crate::{AppendError, Position, Prepared};
 
 /// The content of the log after a write, as if it were never trimmed.
 #[derive(Clone, Debug, Default)]
@@ -214,8 +214,7 @@ impl Run {
             .iter()
             .map(|(index, payload)| Entry { index: *index, payload: [payload, &[]] })
             .collect();
-        let waiting = if self.random.u32(..4) == 0 { Waiting::Thread } else { Waiting::Task };
-        let write = match self.log.append_waiting(waiting, hard_state.as_deref(), &borrowed) {
+        let write = match self.log.append(hard_state.as_deref(), &borrowed) {
             Ok(write) => write,
             Err(AppendError::NotReady) => return false,
             Err(error) => panic!("{error}"),

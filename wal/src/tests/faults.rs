@@ -60,26 +60,24 @@ fn a_full_disk_refuses_entries_and_still_takes_hard_states() {
 /// A short write is what a full btrfs does first.
 #[test]
 fn a_write_that_waits_for_space_is_durable_only_after_it_was_repeated() {
-    for waiting in [crate::Waiting::Task, crate::Waiting::Thread] {
-        let disk = MemoryDisk::new(BLOCK);
-        let (mut log, _) = open(&disk);
-        log.let_writes_wait_for_space();
-        disk.fail_at(disk.operations(), Fault::Short);
-        let first = log.append_waiting(waiting, None, &entry(1, &[7; 1800])).unwrap();
-        let mut first = Box::pin(first.done);
-        assert!(block_on(poll_once(&mut first)).is_none());
-        assert!(log.waits_for_space().is_some() && !log.has_space(1));
-        let second = log.append(None, &entry(2, b"later")).unwrap();
-        finish(&mut log, second);
-        assert!(block_on(poll_once(&mut first)).is_none());
-        assert_eq!((log.in_flight(), open(&disk.copy()).1.last), (2, 0));
+    let disk = MemoryDisk::new(BLOCK);
+    let (mut log, _) = open(&disk);
+    log.let_writes_wait_for_space();
+    disk.fail_at(disk.operations(), Fault::Short);
+    let first = log.append(None, &entry(1, &[7; 1800])).unwrap();
+    let mut first = Box::pin(first.done);
+    assert!(block_on(poll_once(&mut first)).is_none());
+    assert!(log.waits_for_space().is_some() && !log.has_space(1));
+    let second = log.append(None, &entry(2, b"later")).unwrap();
+    finish(&mut log, second);
+    assert!(block_on(poll_once(&mut first)).is_none());
+    assert_eq!((log.in_flight(), open(&disk.copy()).1.last), (2, 0));
 
-        log.repeat_writes();
-        log.completed(block_on(first).unwrap());
-        assert!(log.waits_for_space().is_none() && log.has_space(1));
-        assert_eq!((log.in_flight(), open(&disk.copy()).1.last), (0, 2));
-        check(&log);
-    }
+    log.repeat_writes();
+    log.completed(block_on(first).unwrap());
+    assert!(log.waits_for_space().is_none() && log.has_space(1));
+    assert_eq!((log.in_flight(), open(&disk.copy()).1.last), (0, 2));
+    check(&log);
 }
 
 /// Tests the simulated disk: a flush covers only what was written before it began.

@@ -7,7 +7,7 @@ use raft::eraftpb::{Entry, HardState, Message, MessageType};
 use urd_base::ids::Index;
 use urd_base::limits;
 use urd_wal::disk::Disk;
-use urd_wal::{CloseError, Completed, Log, Waiting, WriteNumber};
+use urd_wal::{CloseError, Completed, Log, WriteNumber};
 
 use crate::raft::entry;
 use crate::raft::fatal::Fatal;
@@ -121,7 +121,6 @@ impl<D: Disk> LogWriter<D> {
     /// Starts a log write of `entries` and any unwritten hard state at tick `now`. `None` without entries, unless `must_write`.
     pub(super) fn append(
         &mut self,
-        waiting: Waiting,
         entries: &[Entry],
         must_write: bool,
         now: u64,
@@ -140,7 +139,7 @@ impl<D: Disk> LogWriter<D> {
             })
             .collect();
         let hard_state = hard_state.as_ref().map(|bytes| &bytes[..]);
-        let write = self.log.append_waiting(waiting, hard_state, &records)?;
+        let write = self.log.append(hard_state, &records)?;
         self.begin(write.number, now);
         let bytes = entries.iter().map(|entry| entry.data.len()).sum();
         Ok(Some(Write { bytes, done: Box::pin(write.done) }))

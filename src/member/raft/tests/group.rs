@@ -16,8 +16,8 @@ use urd_proto::etcdserverpb::{Member, PutRequest, RangeRequest};
 use urd_store::command::{BatchBuilder, Command, MemberAdd};
 use urd_store::watch::{event, for_each_change};
 use urd_store::{Outcome, Response, Store, View};
+use urd_wal::Log;
 use urd_wal::disk::memory::MemoryDisk;
-use urd_wal::{Log, Waiting};
 
 use crate::raft::message;
 use crate::raft::{Driver, Flow, Options, Output, Write};
@@ -289,7 +289,7 @@ impl Group {
                 // On a full disk, the log refuses later writes.
                 running.driver.log().prepared(prepared).ok();
             }
-            match running.driver.advance(Waiting::Task).expect("a valid group") {
+            match running.driver.advance().expect("a valid group") {
                 Some(output) => self.handle_output(id, output),
                 None if self.finish_write(id) => {}
                 None => break,

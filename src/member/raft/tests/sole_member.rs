@@ -15,7 +15,7 @@ use urd_proto::etcdserverpb::{Member, PutRequest, RangeRequest};
 use urd_store::Store;
 use urd_store::command::{BatchBuilder, Command};
 use urd_wal::disk::memory::{MemoryDisk, Survival};
-use urd_wal::{Log, Offline, Waiting};
+use urd_wal::{Log, Offline};
 
 use crate::raft::driver::writes::SYNC_MARKER_TICKS;
 use crate::raft::{Driver, Fatal, Flow, Options, Output, Write, replay};
@@ -79,7 +79,7 @@ fn put(key: u32) -> Bytes {
 /// Advances the driver and completes its writes until nothing is left to do.
 fn settle(driver: &mut TestDriver) -> Vec<Output<u32, u32>> {
     let mut outputs = Vec::new();
-    while let Some(mut output) = driver.advance(Waiting::Task).unwrap() {
+    while let Some(mut output) = driver.advance().unwrap() {
         if let Some(write) = output.write.take() {
             complete(driver, write);
         }
@@ -117,10 +117,10 @@ fn keys(driver: &mut TestDriver) -> u32 {
 fn a_put_is_acknowledged_once_its_write_is_durable() {
     let mut driver = leader(&MemoryDisk::new(BLOCK), 1);
     driver.propose(put(0), 0).unwrap();
-    let output = driver.advance(Waiting::Task).unwrap().unwrap();
+    let output = driver.advance().unwrap().unwrap();
     assert!(output.outcomes.is_empty());
     let write = output.write.unwrap();
-    assert!(driver.advance(Waiting::Task).unwrap().is_none_or(|output| output.outcomes.is_empty()));
+    assert!(driver.advance().unwrap().is_none_or(|output| output.outcomes.is_empty()));
     assert_eq!(driver.publish().revision(), Revision(1));
     complete(&mut driver, write);
     assert_eq!(acknowledged(&settle(&mut driver)), [0]);
@@ -133,7 +133,7 @@ fn puts_are_acknowledged_in_order_when_writes_complete_out_of_order() {
     let mut writes = Vec::new();
     for proposal in 0..3 {
         driver.propose(put(proposal), proposal).unwrap();
-        while let Some(output) = driver.advance(Waiting::Task).unwrap() {
+        while let Some(output) = driver.advance().unwrap() {
             assert!(output.outcomes.is_empty());
             writes.extend(output.write);
         }
@@ -417,7 +417,7 @@ fn settle_unless_crashed(
     driver: &mut TestDriver,
     count: &mut u32,
 ) -> Option<()> {
-    while let Some(output) = driver.advance(Waiting::Task).unwrap() {
+    while let Some(output) = driver.advance().unwrap() {
         *count += u32::try_from(output.outcomes.len()).unwrap();
         if let Some(write) = output.write {
             let completed = unless_crashed(disk, write.done)?;

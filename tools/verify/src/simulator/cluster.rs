@@ -290,9 +290,8 @@ impl Cluster {
     fn process(&mut self, id: u64) -> Option<&mut Process> {
         let member = self.members.get_mut(&id)?;
         let now = member.clock(self.origin, self.now);
-        let is_stalled = member.stalled_until > self.now;
         let process = member.process.as_mut()?;
-        process.set(now, is_stalled);
+        process.set_clock(now);
         Some(process)
     }
 
@@ -555,9 +554,6 @@ impl Cluster {
             return self.work(id);
         }
         if member.stalled_until > self.now {
-            if job.blocks {
-                member.paused_until = member.paused_until.max(member.stalled_until);
-            }
             let delay = member.stalled_until - self.now + self.rng.u64(..5 * MILLISECOND);
             self.after(delay, Event::Disk { member: id, life, job: number });
             return Ok(());

@@ -12,14 +12,12 @@ pub(super) struct Job {
     pub(super) future: Pin<Box<dyn Future<Output = Option<Event<MemoryDisk>>>>>,
     /// The member whose snapshot this job receives. The job ends if the link to that member breaks.
     pub(super) receives_from: Option<u64>,
-    /// The process does nothing else before this is done.
-    pub(super) blocks: bool,
 }
 
 impl Job {
     pub(super) fn new(job: impl Future<Output = Event<MemoryDisk>> + 'static) -> Self {
         let future = Box::pin(async move { Some(job.await) });
-        Self { future, receives_from: None, blocks: false }
+        Self { future, receives_from: None }
     }
 }
 

@@ -16,7 +16,7 @@ use urd_proto::etcdserverpb::Member as Record;
 use urd_store::Store;
 use urd_store::storage;
 use urd_wal::disk::memory::{MemoryDisk, Survival};
-use urd_wal::{Log, Recovered, Waiting};
+use urd_wal::{Log, Recovered};
 
 use super::damage::Damage;
 use super::job::Job;
@@ -346,7 +346,7 @@ async fn append_stale(log: &mut Log<MemoryDisk>, rng: &mut Rng) -> Result<(), St
     let read = log.read(stale, stale + 1, 1).map_err(|error| error.to_string())?;
     let Some((_, payload)) = read.into_iter().next() else { return Ok(()) };
     let entry = urd_wal::Entry { index: last + 1, payload: [&payload[..], &[]] };
-    let Ok(write) = log.append_waiting(Waiting::Thread, None, &[entry]) else { return Ok(()) };
+    let Ok(write) = log.append(None, &[entry]) else { return Ok(()) };
     let completed = write.done.await.map_err(|error| error.to_string())?;
     log.completed(completed);
     Ok(())

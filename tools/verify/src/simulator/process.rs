@@ -188,10 +188,8 @@ impl Process {
         self.world().published().sizes.bytes_in_use
     }
 
-    /// Sets the clock, and whether the disk is stalled.
-    pub(super) fn set(&self, now: Instant, is_stalled: bool) {
+    pub(super) fn set_clock(&self, now: Instant) {
         self.world().now.set(now);
-        self.world().is_stalled.set(is_stalled);
     }
 
     /// A user's call arrives.
@@ -380,7 +378,7 @@ impl Process {
             let received = snapshots::receive(disk, message, next, async || {}).await;
             received.ok().map(|arrived| Event::SnapshotArrived(Box::new(arrived)))
         });
-        let job = Job { future, receives_from: Some(from), blocks: false };
+        let job = Job { future, receives_from: Some(from) };
         world.effects.borrow_mut().jobs.push(job);
     }
 

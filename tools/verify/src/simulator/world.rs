@@ -4,7 +4,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -26,7 +25,6 @@ use urd_store::auth::Change;
 use urd_store::lease::LeaseChange;
 use urd_store::members::Members;
 use urd_store::tree::Format;
-use urd_wal::Waiting;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::job::{Job, wait};
@@ -36,8 +34,6 @@ use super::v2;
 
 /// Polls that a prefetch may take.
 const PREFETCH_POLLS: u64 = 20;
-/// Polls within which a write can be done while the member's thread waits for it.
-const WRITE_POLLS: u32 = 100;
 
 /// A snapshot that a member has sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,8 +88,6 @@ pub(super) struct SimulatedWorld {
     pub(super) now: Cell<Instant>,
     /// When its process began.
     begun: Instant,
-    /// The disk does nothing now.
-    pub(super) is_stalled: Cell<bool>,
     pub(super) effects: RefCell<Effects>,
     /// Whether there is memory pressure, and for how long that stays so.
     memory: Cell<(bool, Instant)>,
@@ -144,7 +138,6 @@ impl SimulatedWorld {
             rng: RefCell::new(Rng::with_seed(seed)),
             now: Cell::new(now),
             begun: now,
-            is_stalled: Cell::new(false),
             memory: Cell::new((false, now)),
             effects: RefCell::new(Effects { views, ..Effects::default() }),
             published: RefCell::new(Rc::new(published)),
@@ -194,21 +187,6 @@ impl SimulatedWorld {
         let response = reply.and_then(|it| PeerResponse::decode(it.kind, it.body.clone()));
         Some(Event::Peer(PeerEvent::Response { id, response }))
     }
-
-    /// Whether a write of the member's thread is done while the thread waits.
-    fn write_now(&self, write: &mut Write) -> Option<Written> {
-        if self.is_stalled.get() || self.rng.borrow_mut().bool() {
-            return None;
-        }
-        let mut context = Context::from_waker(Waker::noop());
-        for _ in 0..WRITE_POLLS {
-            if let Poll::Ready(result) = write.done.as_mut().poll(&mut context) {
-                let (waiting, bytes, now) = (Waiting::Thread, write.bytes, self.now.get());
-                return Some(Written { result, waiting, bytes, begun: now, ended: now });
-            }
-        }
-        None
-    }
 }
 
 impl World for SimulatedWorld {
@@ -231,22 +209,13 @@ impl World for SimulatedWorld {
         }));
     }
 
-    fn write(&self, mut write: Write, waiting: Waiting, after_messages: bool) -> Option<Written> {
-        if waiting == Waiting::Thread
-            && !after_messages
-            && let Some(written) = self.write_now(&mut write)
-        {
-            return Some(written);
-        }
-        let (bytes, begun) = (write.bytes, self.now.get());
-        let mut job = Job::new(async move {
+    fn write(&self, write: Write) {
+        let begun = self.now.get();
+        self.effects.borrow_mut().jobs.push(Job::new(async move {
             let result = write.done.await;
             // The cluster knows when it ended.
-            Event::Written(Written { result, waiting, bytes, begun, ended: begun })
-        });
-        job.blocks = waiting == Waiting::Thread;
-        self.effects.borrow_mut().jobs.push(job);
-        None
+            Event::Written(Written { result, bytes: write.bytes, begun, ended: begun })
+        }));
     }
 
     fn prepare_checkpoint(&self, _: Format) -> impl Future<Output = ()> + 'static {
@@ -270,10 +239,6 @@ impl World for SimulatedWorld {
             wait(polls).await;
             Event::Prefetched(work())
         }));
-    }
-
-    fn has_served_reads(&self) -> bool {
-        self.rng.borrow_mut().bool()
     }
 
     fn respond(&self, shard: usize, response: Response) {

@@ -9,8 +9,8 @@ use urd_base::ids::{Index, MemberId, Term};
 use urd_member::raft::{Driver, Fatal, Flow, Options, Output, Write};
 use urd_store::Store;
 use urd_store::command::{Batch, BatchBuilder, Command};
+use urd_wal::Log;
 use urd_wal::disk::memory::MemoryDisk;
-use urd_wal::{Log, Waiting};
 
 use super::piece::{Piece, local};
 use crate::fuzz::{Outcome, samples};
@@ -195,7 +195,7 @@ impl Member {
                 let prepared = block_on(prepare.run());
                 self.driver.log().prepared(prepared).expect("a disk that works");
             }
-            match self.driver.advance(Waiting::Task) {
+            match self.driver.advance() {
                 Ok(Some(output)) => self.carry_out(output),
                 Ok(None) if self.finish_write(!self.holds_writes) => {}
                 Ok(None) => {

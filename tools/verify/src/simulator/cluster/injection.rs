@@ -140,19 +140,12 @@ impl Cluster {
         true
     }
 
-    /// Another member must lead, `since` the disk of the leader has stalled: within an election timeout. If the leader's thread
-    /// waits for the disk, the others must elect one, perhaps at the second attempt.
-    pub(super) fn lead_again(&mut self, stalled: u64, since: Time) -> Result<(), String> {
+    /// Another member must lead, `since` the disk of the leader has stalled: within an election timeout.
+    pub(super) fn lead_again(&self, stalled: u64, since: Time) -> Result<(), String> {
         let leads = |member: &Member| {
             member.id != stalled && member.process.as_ref().is_some_and(|it| it.leads())
         };
         if self.is_calm || self.members.values().any(leads) {
-            return Ok(());
-        }
-        let ticks = 4 * self.settings.election_ticks as u64 + 5;
-        let until = since + ticks * self.settings.tick;
-        if self.hangs_until(stalled).is_some() && self.now < until {
-            self.at(until, Event::LeadAgain { member: stalled, since });
             return Ok(());
         }
         Err(format!(

@@ -40,7 +40,7 @@ fn run(site: &mut Site, machine: usize) -> Result<(), Violation> {
         return Ok(());
     };
     let Running { process, jobs, .. } = &mut **running;
-    process.set(clock, false);
+    process.set_clock(clock);
     if site.now.is_multiple_of(TICK) {
         process.tick(false);
     }
