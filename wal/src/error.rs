@@ -58,7 +58,7 @@ pub enum OpenError {
 /// Why an append was not accepted. Nothing has been encoded, written or remembered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
-    /// The disk is full, and the log's remaining space is reserved for hard states and a new leader's empty entry. Appends work
+    /// The disk is full, and the log's remaining space is reserved for hard states and a new leader's first entry. Appends work
     /// again once a [`Prepare`](crate::Prepare) has created the next segment.
     #[error("the log has no space: the disk is full")]
     Full,

@@ -33,8 +33,8 @@ use crate::segment::{self, Origin, Prepare, Prepared, Ready, Retired};
 use crate::writer::{Batch, Completed, Entry, Seat, Window, WriteNumber};
 
 /// An append of one entry with at most this many bytes of payload may use the log space that is reserved for hard states. So a
-/// new leader can append its empty entry on a full disk. For larger appends, the caller must check [`Log::has_space`] first.
-const KEPT_ENTRY_BYTES: usize = 16;
+/// new leader can append its first entry on a full disk. For larger appends, the caller must check [`Log::has_space`] first.
+const KEPT_ENTRY_BYTES: usize = 64;
 /// Number of empty log segments that are prepared in advance, besides the one being written.
 const READY_MAX: usize = 1;
 

@@ -1,6 +1,5 @@
 //! Appending, replacing, reading, trimming and reopening, without faults.
 
-
 use super::*;
 use crate::{OpenError, ReadError};
 
