@@ -225,10 +225,36 @@ impl Cluster {
         Ok(self.members[nth].kill())
     }
 
-    /// Starts member `nth` again on its data. Waits until it is healthy and has applied what the leader's log had by
-    /// then.
+    /// Stops member `nth` with SIGTERM, and waits for its end. Returns the time of the signal.
+    pub fn terminate(&mut self, nth: usize) -> io::Result<Instant> {
+        let signalled = Instant::now();
+        self.members[nth].terminate();
+        if let Some(mut child) = self.members[nth].child.take() {
+            child.wait(STOP_TIMEOUT)?;
+        }
+        Ok(signalled)
+    }
+
+    /// Freezes member `nth` with SIGSTOP. Returns the time after the signal.
+    pub fn pause(&mut self, nth: usize) -> Instant {
+        self.members[nth].pause();
+        Instant::now()
+    }
+
+    /// Lets a frozen member continue, and waits until it has caught up.
+    pub fn resume(&mut self, nth: usize) -> io::Result<()> {
+        self.members[nth].resume();
+        self.wait_until_caught_up(nth)
+    }
+
+    /// Starts member `nth` again on its data, and waits until it has caught up.
     pub fn restart(&mut self, nth: usize) -> io::Result<()> {
         self.launch(nth)?;
+        self.wait_until_caught_up(nth)
+    }
+
+    /// Waits until member `nth` is healthy, and has applied what the leader's log had by then.
+    fn wait_until_caught_up(&mut self, nth: usize) -> io::Result<()> {
         self.wait_until_healthy(nth)?;
         let mut wanted = None;
         self.wait(CATCH_UP_TIMEOUT, nth, "it does not catch up with the leader", |statuses| {
@@ -263,13 +289,7 @@ impl Cluster {
 
     /// Stops all members with SIGTERM, one after the other. Kills those that take too long.
     pub fn stop(mut self) -> io::Result<()> {
-        for member in &mut self.members {
-            member.terminate();
-            if let Some(mut child) = member.child.take() {
-                child.wait(STOP_TIMEOUT)?;
-            }
-        }
-        Ok(())
+        (0..self.members.len()).try_for_each(|nth| self.terminate(nth).map(drop))
     }
 
     /// Requests the members' status until `found` returns something. After `timeout` the error is `what`, with the log

@@ -17,8 +17,7 @@ pub struct Limits {
     pub quota_bytes: i64,
     /// `--compress-values`: whether the long values of puts are stored compressed.
     pub compresses_values: bool,
-    /// `--max-learners`.
-    pub learners: u64,
+    pub roles: Roles,
     /// Shortest TTL of a lease in seconds. It depends on the election timeout.
     pub lease_ttl_min: i64,
     /// `--election-timeout`.
@@ -37,6 +36,17 @@ pub struct Limits {
     pub serves_profiles: bool,
     /// `--enable-console`: whether the member serves its web console.
     pub console: bool,
+}
+
+/// The settings for learners and arbiters.
+#[derive(Clone, Copy, Debug)]
+pub struct Roles {
+    /// `--max-learners`.
+    pub learners_max: u64,
+    /// `--learner-serves-clients`.
+    pub learner_serves_clients: bool,
+    /// `--arbiter`.
+    pub is_arbiter: bool,
 }
 
 impl Limits {

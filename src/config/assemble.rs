@@ -44,15 +44,14 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         initial_cluster_state: cluster_state(settings),
         strict_reconfig_check: settings.read("strict-reconfig-check", values::boolean)?,
         promotes_learners: features::is_on(settings, gates::AUTO_PROMOTE)?,
-        max_learners: settings.read("max-learners", |text| {
-            u64::try_from(values::integer(text)?).map_err(|_| "must not be negative".to_owned())
-        })?,
+        max_learners: settings.read("max-learners", not_negative)?,
         force_new_cluster: settings.read("force-new-cluster", values::boolean)?,
         corrupt_check_time: settings.read("corrupt-check-time", values::duration)?,
         initial_corrupt_check: features::is_on(settings, gates::INITIAL_CORRUPT_CHECK)?,
         compact_hash_check_time: compact_hash_check_time(settings)?,
         heartbeat_interval: milliseconds(settings, "heartbeat-interval")?,
         election_timeout: milliseconds(settings, "election-timeout")?,
+        is_election_timeout_given: settings.is_set("election-timeout"),
         pre_vote: settings.read("pre-vote", values::boolean)?,
         max_request_bytes: max_request_bytes(settings, warnings)?,
         max_txn_ops: number(settings, "max-txn-ops")?,
@@ -63,9 +62,10 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         auto_disarm: settings.read("auto-disarm", values::boolean)?,
         scrub_interval: settings.read("scrub-interval", values::duration_with_days)?,
         auto_rejoin: settings.read("auto-rejoin", values::boolean)?,
-        leader_priority: settings.read("leader-priority", |text| {
-            text.parse().map_err(|_| format!("must be a number from 0 to {}", u32::MAX))
-        })?,
+        leader_priority: leader_priority(settings)?,
+        is_arbiter: settings.read("arbiter", values::boolean)?,
+        learner_serves_clients: settings.read("learner-serves-clients", values::boolean)?,
+        sheds_clients: settings.read("shed-clients", values::boolean)?,
         compress_values: settings.read("compress-values", values::boolean)?,
         snapshot_count: settings.read_nonzero("snapshot-count", values::unsigned)?,
         snapshot_catchup_entries: number::<usize>(settings, "snapshot-catchup-entries")?
@@ -87,6 +87,23 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         archive: archive::build(settings, warnings)?,
         restore: archive::restore(settings, warnings)?,
         name,
+    })
+}
+
+fn not_negative(text: &str) -> Result<u64, String> {
+    u64::try_from(values::integer(text)?).map_err(|_| "must not be negative".to_owned())
+}
+
+/// `--leader-priority`. That of an arbiter is 0.
+fn leader_priority(settings: &Settings) -> Result<u32, Failure> {
+    let is_arbiter = settings.read("arbiter", values::boolean)?;
+    if is_arbiter && !settings.is_set("leader-priority") {
+        return Ok(0);
+    }
+    settings.read("leader-priority", |text| match text.parse() {
+        Ok(1..) if is_arbiter => Err("must be 0 with --arbiter".to_owned()),
+        Ok(priority) => Ok(priority),
+        Err(_) => Err(format!("must be a number from 0 to {}", u32::MAX)),
     })
 }
 

@@ -125,6 +125,8 @@ pub struct Config {
     pub heartbeat_interval: Duration,
     /// Raft's election timeout; at least five heartbeat intervals.
     pub election_timeout: Duration,
+    /// Whether `--election-timeout` was set, and is not the default.
+    pub is_election_timeout_given: bool,
     /// Whether a pre-vote precedes each election.
     pub pre_vote: bool,
 
@@ -148,6 +150,12 @@ pub struct Config {
     pub auto_rejoin: bool,
     /// `--leader-priority`: the healthy member with the highest priority leads.
     pub leader_priority: u32,
+    /// `--arbiter`: the member votes, and serves no clients.
+    pub is_arbiter: bool,
+    /// `--learner-serves-clients`.
+    pub learner_serves_clients: bool,
+    /// `--shed-clients`: whether a member that cannot keep up sends its clients to the others.
+    pub sheds_clients: bool,
     /// `--compress-values`: whether this member compresses long values.
     pub compress_values: bool,
     /// `--snapshot-count`: log entries after which a checkpoint begins.
@@ -241,6 +249,14 @@ impl Config {
     /// The election timeout in raft ticks.
     pub fn election_ticks(&self) -> u128 {
         self.election_timeout.as_millis() / self.heartbeat_interval.as_millis().max(1)
+    }
+
+    /// The least silence after which a follower suspects its leader. An operator's `--election-timeout` is never undercut.
+    pub fn silence_max(&self) -> Duration {
+        if self.is_election_timeout_given {
+            return self.election_timeout;
+        }
+        urd_base::limits::LEADER_SILENCE_MAX.max(3 * self.heartbeat_interval)
     }
 
     /// The minimum TTL of a lease in seconds: as in etcd, one and a half election timeouts.

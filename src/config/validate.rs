@@ -168,6 +168,11 @@ impl Config {
     }
 
     fn validate_limits(&self) -> Result<(), Failure> {
+        if self.is_arbiter && self.learner_serves_clients {
+            return invalid(
+                "an arbiter serves no clients: remove --arbiter or --learner-serves-clients",
+            );
+        }
         let (bytes, bytes_max) = (self.max_request_bytes, limits::REQUEST_BYTES_MAX);
         if bytes == 0 || bytes > bytes_max {
             return invalid(format!(

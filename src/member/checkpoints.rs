@@ -54,9 +54,19 @@ impl Checkpoints {
 
     /// The pause between two proposals that keeps unwritten changes and the engine's sorted runs bounded. `None` if not needed.
     pub(super) fn pause(&self, sizes: &Statistics) -> Option<Duration> {
-        let memory = (sizes.unwritten_bytes + sizes.leaving_bytes) as f64 / self.heap_bytes as f64;
-        let excess = (memory / CHECKPOINTS_IN_MEMORY).max(sizes.runs as f64 / RUNS) - 1.0;
+        let excess = self.memory_use(sizes).max(sizes.runs as f64 / RUNS) - 1.0;
         (excess > 0.0).then(|| PAUSE.mul_f64(excess.min(1.0)))
+    }
+
+    /// Whether the unwritten changes take twice the memory at which proposals are throttled. No further entry may add to them.
+    pub(super) fn is_memory_full(&self, sizes: &Statistics) -> bool {
+        self.memory_use(sizes) >= 2.0
+    }
+
+    /// The memory of unwritten changes, as a multiple of that at which proposals are throttled.
+    fn memory_use(&self, sizes: &Statistics) -> f64 {
+        let bytes = (sizes.unwritten_bytes + sizes.leaving_bytes) as f64;
+        bytes / self.heap_bytes as f64 / CHECKPOINTS_IN_MEMORY
     }
 
     pub(super) fn begin(&mut self, now: Instant) {

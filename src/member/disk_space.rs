@@ -7,18 +7,15 @@
 //! A file system that copies on write, such as btrfs or ZFS, may refuse a write into reserved space. A write to the log then
 //! waits, and is repeated until there is space. Meanwhile the member refuses all writes, and cannot vote.
 //!
-//! Other members may have space, so a leader on a full disk transfers leadership. It does so once each time that its disk is
-//! full. Otherwise leadership would change for ever where all disks are full.
+//! Other members may have space, so a full log lowers this member's [rank](crate::condition::Rank).
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
-use urd_base::ids::Term;
 use urd_wal::disk::Disk;
 use urd_wal::{Log, Prepared};
 
-use crate::waiters::MemberDriver;
-use crate::world::{Event, World, priority_of};
+use crate::world::{Event, World};
 
 /// Pause before a write that has found the disk full is repeated, or a log segment is prepared again.
 const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
@@ -37,8 +34,6 @@ pub(super) struct DiskSpace {
     repeat_at: Option<Instant>,
     /// The last checkpoint found no space.
     is_checkpoint_full: bool,
-    /// The term in which this member began to transfer leadership because its log had no space. Cleared once there is space.
-    left_in: Option<Term>,
 }
 
 impl DiskSpace {
@@ -104,7 +99,6 @@ impl DiskSpace {
         self.is_preparing = false;
         let Err(error) = log.prepared(prepared) else {
             self.set_full(None, |it| &mut it.is_log_full);
-            self.left_in = self.left_in.filter(|_| self.is_write_waiting);
             return;
         };
         self.retry_at = Some(world.now() + FULL_DISK_RETRY);
@@ -120,29 +114,9 @@ impl DiskSpace {
         self.set_full(error.as_ref().map(|it| it as &dyn Display), |it| &mut it.is_write_waiting);
         if error.is_none() {
             self.repeat_at = None;
-            self.left_in = self.left_in.filter(|_| self.is_log_full);
         } else if self.repeat_at.is_none_or(|at| at <= now) {
             self.repeat_at = Some(now + FULL_DISK_RETRY);
             log.repeat_writes();
-        }
-    }
-
-    /// Transfers leadership if the log cannot grow.
-    pub(super) fn leave_a_full_disk(
-        &mut self,
-        world: &impl World,
-        driver: &mut MemberDriver<impl Disk>,
-    ) {
-        let term = driver.node().term();
-        if self.is_log_full()
-            && self.left_in.is_none_or(|left_in| left_in == term)
-            && !driver.node().is_transferring()
-            && let Some(successor) =
-                driver.disks().successor(driver.node(), |id| priority_of(world, id))
-        {
-            tracing::warn!(%successor, "the disk is full: transferring leadership");
-            self.left_in = Some(term);
-            driver.transfer_leader(successor);
         }
     }
 }

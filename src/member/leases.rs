@@ -37,14 +37,12 @@ struct PeerCall {
     responses: Vec<Option<LeaseResponse>>,
 }
 
-/// The lessor, and the lease requests that wait for a response from it or from the leader.
+/// The lessor, and the lease requests that wait for a response from it.
 pub(super) struct Leases {
     pub(super) lessor: Lessor<Client>,
     /// The raft term in which this member, as the leader, last started its lessor.
     term: Term,
     calls: Slab<PeerCall>,
-    /// Pending calls that forward lease requests to the leader. Each has the originating shard, and that shard's request ids.
-    forwarded: Slab<(usize, Vec<Key>)>,
 }
 
 /// The error for a lease request that timed out: `NoLeader` if there is no leader, because a client that uses etcd's "require
@@ -56,8 +54,7 @@ pub fn timeout_error(has_leader: bool) -> Unavailable {
 
 impl Leases {
     pub(super) fn new(now: Instant) -> Self {
-        let (calls, forwarded) = (Slab::new(), Slab::new());
-        Self { lessor: Lessor::new(now), term: Term(0), calls, forwarded }
+        Self { lessor: Lessor::new(now), term: Term(0), calls: Slab::new() }
     }
 
     /// Whether the lessor still leads in `term`. Outcomes of entries from other terms must not reach the lessor.
@@ -90,11 +87,6 @@ impl Leases {
         for (position, request) in requests.into_iter().enumerate() {
             self.lessor.ask(now, Client::Peer { call, position }, request);
         }
-    }
-
-    /// Records that the lease requests `keys` of `shard` are forwarded to the leader. Returns an id to match the response with.
-    pub(super) fn forward(&mut self, shard: usize, keys: Vec<Key>) -> usize {
-        self.forwarded.insert((shard, keys))
     }
 
     /// Records the response to one lease request of a peer's call. Returns all responses once the call is complete.
@@ -179,22 +171,6 @@ impl Leases {
         for (shard, own) in responses.into_iter().enumerate().filter(|(_, own)| !own.is_empty()) {
             world.respond(shard, Response::Leases(own));
         }
-    }
-
-    /// Passes the leader's responses to the forwarded lease call `number` on to its shard. If any is missing, all requests fail.
-    pub(super) fn end_forwarded(
-        &mut self,
-        world: &impl World,
-        number: usize,
-        responses: Vec<LeaseResponse>,
-    ) {
-        let Some((shard, keys)) = self.forwarded.try_remove(number) else { return };
-        let responses = match responses.len() == keys.len() {
-            true => responses,
-            // Without the leader's responses, clients are asked to retry: renewing a lease twice does no harm.
-            false => vec![Err(Unavailable::LeaderChanged); keys.len()],
-        };
-        world.respond(shard, Response::Leases(keys.into_iter().zip(responses).collect()));
     }
 
     /// Demotes the lessor if this member does not lead any more, or leads in another term: another member may have led in

@@ -24,8 +24,9 @@
 //!
 //! The owner delivers events ([`Member::receive`]), then runs a pass ([`Member::pass`]):
 //!
-//! 1. Step the messages of peers, as far as the log has space for their entries ([`peers`]). Drive raft until it has nothing
-//!    to do: send messages, write entries to the log, apply what is committed.
+//! 1. Step the messages of peers, as far as the log has space for their entries ([`peers`]). Look for another leader if
+//!    the present one is gone ([`suspicion`]). Drive raft until it has nothing to do: send messages, write entries to the log,
+//!    apply what is committed.
 //! 2. Request one read index for all reads that wait ([`reads`]).
 //! 3. Queue what this member proposes itself: expired leases ([`leases`]) and expired nodes of v2 ([`v2_expiry`]). Propose
 //!    changes of the members ([`membership`]).
@@ -47,10 +48,13 @@ pub mod batches;
 mod change_check;
 mod checkpoints;
 mod commit_notices;
+pub mod condition;
 pub mod defragmentation;
 mod disk_space;
 mod failure;
+mod health;
 mod identify;
+mod late_write;
 pub mod lease_request;
 pub mod leases;
 mod lessor;
@@ -59,7 +63,6 @@ mod pass;
 pub mod peer_request;
 mod peers;
 pub mod prefetch;
-mod priority;
 mod promotion;
 mod proposals;
 pub mod published;
@@ -72,6 +75,7 @@ pub mod slow;
 pub mod snapshots;
 pub mod stages;
 mod stopping;
+mod suspicion;
 mod timings;
 mod transfers;
 mod upkeep;
@@ -83,7 +87,7 @@ mod write_times;
 pub use self::applied::Applied;
 pub use self::failure::Failure;
 pub use self::pass::Next;
-pub use self::settings::{Bounds, Quota, Settings};
+pub use self::settings::{Bounds, Failover, Quota, Settings};
 pub use self::stopping::End;
 pub use self::waiters::{Key, MemberDriver, Proposal, Reader, Ticket};
 pub use self::world::{
@@ -91,14 +95,15 @@ pub use self::world::{
 };
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use urd_base::error::Unavailable;
 
 use crate::checkpoints::Checkpoints;
-use crate::commit_notices::CommitNotices;
 use crate::defragmentation::Requests;
+use crate::health::Health;
 use crate::leases::Leases;
-use crate::membership::{Membership, unconnected_followers};
+use crate::membership::Membership;
 use crate::peers::Peers;
 use crate::prefetch::Prefetch;
 use crate::proposals::Proposals;
@@ -116,7 +121,7 @@ pub struct Member<W: World> {
     settings: Settings,
     driver: MemberDriver<W::Disk>,
     peers: Peers,
-    notices: CommitNotices,
+    health: Health,
     reads: Reads,
     proposals: Proposals,
     leases: Leases,
@@ -147,7 +152,7 @@ impl<W: World> Member<W> {
         let checkpoints = Checkpoints::new(settings.checkpoint_entries, settings.bounds.heap_bytes);
         let mut member = Self {
             peers: Peers::default(),
-            notices: CommitNotices::default(),
+            health: Health::default(),
             reads: Reads::default(),
             proposals: Proposals::default(),
             leases: Leases::new(now),
@@ -227,9 +232,11 @@ impl<W: World> Member<W> {
             return Ok(());
         }
         let now = self.world.now();
-        let unconnected = unconnected_followers(&self.world, &self.settings, &self.driver);
-        self.driver.set_unconnected(unconnected);
+        self.survey();
         let (late, again) = self.driver.tick();
+        // The tick may have found the disk stuck.
+        self.survey();
+        self.health.judge(now, &self.settings, &self.driver, self.oldest_request());
         for (unavailable, proposal) in late {
             self.fail(proposal.parts, unavailable);
         }
@@ -252,15 +259,25 @@ impl<W: World> Member<W> {
         membership.raise_version(now, world, settings, driver);
         membership.identifier.propose(world, driver);
         upkeep.space.retry_waiting_writes(now, driver.log());
-        upkeep.space.leave_a_full_disk(world, driver);
         if let Some(batch) = upkeep.quota.check(now, world, settings, driver) {
             self.proposals.push(now, Owner::Quota, batch);
         }
         if !membership.has_queued_changes() {
             membership.promotion.promote(now, world, settings, driver);
         }
-        membership.priorities.transfer(now, world, settings, driver);
+        membership.suspicion.tick(world, settings, driver.node().leader());
         Ok(())
+    }
+
+    fn survey(&mut self) {
+        self.health.survey(&self.world, &self.settings, &mut self.driver, &self.upkeep);
+    }
+
+    /// When the write or the read arrived that has waited longest for the log.
+    fn oldest_request(&self) -> Option<Instant> {
+        let (proposal, reader) = self.driver.oldest_requests();
+        let proposed = proposal.and_then(|it| it.origin.as_ref()).map(|origin| origin.queued);
+        [self.proposals.oldest(), proposed, reader.map(|it| it.since)].into_iter().flatten().min()
     }
 
     fn written(&mut self, written: Written) -> Result<(), Failure> {
@@ -299,6 +316,9 @@ impl<W: World> Member<W> {
     /// know of the removal. If a signal ends that wait, the result is [`End::Stopped`] instead of `End::Removed`, since the peers
     /// may still need this member's data.
     pub fn stop(&mut self, is_signalled: bool) -> Option<End> {
+        // Peers must know at once, so that none transfers leadership to this member.
+        self.health.condition.is_stopping |= is_signalled;
+        self.survey();
         if self.stopping.drained < self.settings.shards {
             return None;
         }

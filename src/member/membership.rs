@@ -17,11 +17,11 @@ use crate::change_check::check_change;
 use crate::disk_space::DiskSpace;
 use crate::identify::Identifier;
 use crate::peer_request::{ChangeResponse, PeerRequest, PeerResponse};
-use crate::priority::Priorities;
 use crate::promotion::Promotion;
 use crate::raft::pending;
 use crate::raft::upgrade::Upgrade;
 use crate::settings::Settings;
+use crate::suspicion::Suspicion;
 use crate::transfers::Transfers;
 use crate::waiters::{Key, MemberDriver, Proposal, Ticket};
 use crate::world::{RequestId, Response, World};
@@ -41,7 +41,7 @@ pub(super) struct Membership {
     of_peers: VecDeque<(Instant, Ticket, Bytes)>,
     pub(super) transfers: Transfers,
     pub(super) promotion: Promotion,
-    pub(super) priorities: Priorities,
+    pub(super) suspicion: Suspicion,
     pub(super) identifier: Identifier,
     /// Decides when the leader raises the cluster version.
     upgrade: Upgrade,
@@ -286,16 +286,4 @@ fn refuse_change(world: &impl World, change: &Change, unavailable: Unavailable) 
 
 fn respond_to_change(world: &impl World, ticket: Ticket, outcome: ChangeResponse) {
     world.respond_to_peer(ticket, PeerResponse::ChangeMembers(outcome));
-}
-
-/// The members that this leader has no connection to. The detection of slow disks ignores their missing acknowledgements. Empty
-/// on a follower.
-pub(super) fn unconnected_followers(
-    world: &impl World,
-    settings: &Settings,
-    driver: &MemberDriver<impl Disk>,
-) -> Vec<MemberId> {
-    let members = driver.members().iter().map(|member| MemberId(member.id));
-    let is_gone = |id: &MemberId| *id != settings.member && world.connection(*id).is_none();
-    if driver.node().leads() { members.filter(is_gone).collect() } else { Vec::new() }
 }

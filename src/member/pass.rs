@@ -45,14 +45,15 @@ impl<W: World> Member<W> {
             return Ok(next);
         }
         self.step_peers(&mut applied, &mut next)?;
-        self.reads.request_index(&self.world, &self.settings, &mut self.driver, &mut self.leases);
+        self.reads.request_index(&self.world, &self.settings, &mut self.driver);
         self.queue_own_proposals(&mut next);
         self.replicate(&mut applied, &mut next)?;
         self.publish();
         self.respond(applied, &mut next);
         self.start_background_work(&mut next)?;
         next.is_now |= self.has_due_proposals();
-        next.not_after(self.notices.release_at());
+        next.not_after(self.late_write_at());
+        next.not_after(self.peers.notices.release_at());
         next.not_after(self.proposals.paused_until(self.world.now()));
         Ok(next)
     }
@@ -60,12 +61,17 @@ impl<W: World> Member<W> {
     /// Handles what peers have sent, sets how much this pass may apply, and drives raft.
     fn step_peers(&mut self, applied: &mut Applied, next: &mut Next) -> Result<(), Failure> {
         self.peers.begin_pass();
-        while let Some(event) = self.peers.next(&self.driver, &self.upkeep.space) {
+        let waiting_bytes = usize::try_from(self.settings.bounds.heap_bytes).unwrap_or(usize::MAX);
+        while let Some(event) = self.peers.next(&self.driver, &self.upkeep, waiting_bytes) {
             self.handle_peer_event(event)?;
         }
+        let Self { world, settings, driver, membership, health, .. } = self;
+        next.not_after(membership.suspicion.act(world, settings, driver, health.condition)?);
         next.is_now |= self.peers.has_more();
         self.prefetch.limit_apply(&self.world, &mut self.driver);
-        self.timings.turns_until = self.world.now() + TURNS_TIME;
+        let now = self.world.now();
+        self.timings.late_write.decide(now, &self.driver);
+        self.timings.turns_until = now + TURNS_TIME;
         self.driver.apply_queue().set_work(self.settings.bounds.apply_work);
         self.drive(applied)
     }
@@ -94,8 +100,9 @@ impl<W: World> Member<W> {
     /// Proposes the queued batches, and drives raft after each entry. Then starts to prefetch for the unapplied entries.
     fn replicate(&mut self, applied: &mut Applied, next: &mut Next) -> Result<(), Failure> {
         loop {
-            let Self { world, settings, driver, upkeep, .. } = self;
-            let proposed = self.proposals.propose(world, settings, driver, upkeep);
+            let Self { world, settings, driver, upkeep, timings, .. } = self;
+            let proposed =
+                self.proposals.propose(world, settings, driver, upkeep, &timings.late_write);
             let has_taken = proposed.unwrap_or_else(|(unavailable, parts)| {
                 self.fail(parts, unavailable);
                 true
@@ -129,7 +136,7 @@ impl<W: World> Member<W> {
         self.fail(failed, Unavailable::LeaderFailed);
         self.respond_to_waiters(applied, timing);
         self.leases.respond(&self.world);
-        let notices = self.notices.release(self.world.now());
+        let notices = self.peers.notices.release(self.world.now());
         if !notices.is_empty() {
             self.world.send(notices);
         }
@@ -146,7 +153,7 @@ impl<W: World> Member<W> {
             return Ok(());
         }
         self.snapshots.begin_install(world, driver, &mut upkeep.defragmentation)?;
-        if !self.snapshots.is_waiting() {
+        if !self.snapshots.is_waiting() && driver.is_log_as_new_as_store() {
             next.not_after(upkeep.start_jobs(world, driver, self.stopping.is_ending()));
         }
         Ok(())
@@ -163,7 +170,7 @@ impl<W: World> Member<W> {
     /// Updates the peer connections after a membership change. First sends the delayed raft messages that report the commit
     /// index, so that a removed member learns of its removal before it is disconnected.
     fn update_peer_connections(&mut self) {
-        self.world.send(self.notices.release_all());
+        self.world.send(self.peers.notices.release_all());
         let view = self.driver.published();
         self.world.update_connections(view.members(), self.driver.node().leads());
         if view.is_removed(self.settings.member) {
@@ -180,10 +187,13 @@ impl<W: World> Member<W> {
         if is_for_leader && self.driver.node().leader() != Some(self.settings.member) {
             return Ok(());
         }
+        if message.get_msg_type() == MessageType::MsgRequestPreVote {
+            self.membership.suspicion.observe_request(self.world.now(), &mut self.driver, &message);
+        }
         let is_forwarded = message.get_msg_type() == MessageType::MsgPropose;
         self.driver.step(message)?;
         if is_forwarded {
-            self.notices.record_forwarded(self.driver.node().last_index());
+            self.peers.notices.record_forwarded(self.driver.node().last_index());
         }
         Ok(())
     }
@@ -211,7 +221,7 @@ impl<W: World> Member<W> {
                     Some(PeerResponse::Leases(responses)) => responses,
                     _ => Vec::new(),
                 };
-                self.leases.end_forwarded(&self.world, number, responses);
+                self.reads.end_forwarded(&self.world, number, responses);
             }
             PeerEvent::Response { id: RequestId::ChangeMembers(number), response } => {
                 // Without a response the leader may still have proposed the membership change: await its entry or a timeout.
@@ -238,9 +248,14 @@ impl<W: World> Member<W> {
             {
                 self.driver.apply_queue().grant_turn();
             }
-            let Some(ready) = self.driver.advance()? else { return Ok(()) };
+            let Some(ready) = self.driver.advance()? else {
+                if self.timings.late_write.runs_ahead() && self.driver.queue_undurable() {
+                    continue;
+                }
+                return Ok(());
+            };
             // `ready.messages`, mostly a leader's appends, leave before the log write: they do not depend on this member's disk.
-            let messages = self.notices.hold_back(ready.messages, self.world.now());
+            let messages = self.peers.notices.hold_back(ready.messages, self.world.now());
             self.world.require_version(self.driver.required_version());
             self.world.send(messages);
             if let Some(write) = ready.write {
@@ -271,6 +286,7 @@ impl<W: World> Member<W> {
             sizes: self.driver.statistics(),
             is_disk_full: self.upkeep.space.is_full(),
             slow_disks: self.driver.disks().slow().clone(),
+            sheds_clients: self.health.sheds_clients(),
             unapplied_marks: self.driver.unapplied_marks(),
         };
         self.world.measure(Measurement::Pending(self.driver.pending_proposals()));
@@ -329,6 +345,14 @@ impl<W: World> Member<W> {
         for reader in applied.readable {
             end_read(&self.world, &self.driver, &mut self.leases, reader, Ok(()));
         }
+    }
+
+    /// The time at which a write in flight will be late, if a request or a committed entry waits for it.
+    fn late_write_at(&mut self) -> Option<Instant> {
+        self.timings.late_write.observe(self.world.now(), &self.driver);
+        let node = self.driver.node();
+        let is_awaited = node.committed() > node.durable() || !self.proposals.is_empty();
+        if is_awaited { self.timings.late_write.late_at() } else { None }
     }
 
     /// Whether there are expired leases or v2 nodes whose removal is not proposed yet.

@@ -1,15 +1,17 @@
 //! Queues the messages of other members, and decides which of them a pass handles.
 //!
 //! Appends are stepped in the order in which they arrived, as far as the log has space for their entries. The others wait for the
-//! next segment, or until this member has applied more of the committed ones. Other messages do not wait for them: a follower
-//! with a slow disk still responds to heartbeats and votes.
+//! next segment, for a checkpoint that frees memory, or until this member has applied more of the committed ones. If too many
+//! wait, further ones are dropped, and the leader sends them again. Other messages do not wait for them: a follower with a slow
+//! disk still responds to heartbeats and votes.
 
 use std::collections::VecDeque;
 
-use raft::eraftpb::MessageType;
+use raft::eraftpb::{Message, MessageType};
 use urd_wal::disk::Disk;
 
-use crate::disk_space::DiskSpace;
+use crate::commit_notices::CommitNotices;
+use crate::upkeep::Upkeep;
 use crate::waiters::MemberDriver;
 use crate::world::PeerEvent;
 
@@ -22,9 +24,12 @@ pub(super) struct Peers {
     events: VecDeque<PeerEvent>,
     /// Raft messages that cannot be stepped yet, as when the log is full. They return to `events` for the next pass.
     waiting: VecDeque<PeerEvent>,
+    /// Bytes of the messages in `waiting`.
+    waiting_bytes: usize,
     /// Number of entries in the peer messages that the current pass has stepped.
     appended_entries: usize,
     appended_bytes: usize,
+    pub(super) notices: CommitNotices,
 }
 
 impl Peers {
@@ -34,7 +39,9 @@ impl Peers {
 
     pub(super) fn begin_pass(&mut self) {
         debug_assert!(self.waiting.is_empty(), "invariant: the last pass has seen all events");
-        (self.appended_entries, self.appended_bytes) = (0, 0);
+        self.appended_entries = 0;
+        self.appended_bytes = 0;
+        self.waiting_bytes = 0;
     }
 
     /// Whether another pass should run at once: peer messages are still queued, and this pass made progress by appending entries.
@@ -43,37 +50,52 @@ impl Peers {
     }
 
     /// The next peer event that the current pass may handle. The caller handles each before the next call, until `None`.
+    /// Appends wait up to `waiting_bytes_max`.
     pub(super) fn next(
         &mut self,
         driver: &MemberDriver<impl Disk>,
-        space: &DiskSpace,
+        upkeep: &Upkeep<impl Disk>,
+        waiting_bytes_max: usize,
     ) -> Option<PeerEvent> {
         while let Some(event) = self.events.pop_front() {
             let PeerEvent::Message(message) = &event else { return Some(event) };
             // Even an empty `MsgAppend` queues after deferred ones: if it overtook them, the leader would resend their entries.
             let is_append = message.get_msg_type() == MessageType::MsgAppend;
-            if message.entries.is_empty() && (self.waiting.is_empty() || !is_append) {
+            let is_outdated = is_append && message.term < driver.node().term().0;
+            let is_for_log = is_append || message.get_msg_type() == MessageType::MsgPropose;
+            if !is_for_log || is_outdated || message.entries.is_empty() && self.waiting.is_empty() {
                 return Some(event);
             }
+            let own_bytes = entry_bytes(message);
             if self.waiting.is_empty() {
-                let sizes = message.entries.iter().map(|it| it.data.len() + it.context.len());
-                let bytes = self.appended_bytes + sizes.sum::<usize>();
+                let bytes = self.appended_bytes + own_bytes;
                 let entries = self.appended_entries + message.entries.len();
                 let has_space = driver.writer().has_space(entries, bytes);
                 let is_first = self.appended_entries == 0;
-                if !has_space && is_first && space.has_failed() {
+                if !has_space && is_first && upkeep.space.has_failed() {
                     // Drop the message: on a full disk no new log segment will come. The leader sends its entries again.
                     continue;
                 }
                 let is_pass_full = !is_first && bytes > STEP_BYTES_PER_PASS;
-                if has_space && !is_pass_full && !driver.is_apply_lagging() {
+                // Entries without a proposal's id come from the leader itself. It serves no reads before its first one is
+                // committed.
+                let has_requests = message.entries.iter().any(|entry| !entry.context.is_empty());
+                let lacks_memory = has_requests && upkeep.is_memory_full(driver);
+                if has_space && !is_pass_full && !driver.is_apply_lagging() && !lacks_memory {
                     (self.appended_entries, self.appended_bytes) = (entries, bytes);
                     return Some(event);
                 }
             }
-            self.waiting.push_back(event);
+            if !is_append || self.waiting_bytes < waiting_bytes_max {
+                self.waiting_bytes += size_of::<PeerEvent>() + own_bytes;
+                self.waiting.push_back(event);
+            }
         }
         self.events.append(&mut self.waiting);
         None
     }
+}
+
+fn entry_bytes(message: &Message) -> usize {
+    message.entries.iter().map(|entry| entry.data.len() + entry.context.len()).sum()
 }

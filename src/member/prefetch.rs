@@ -49,17 +49,13 @@ enum Progress {
 /// Tracks the raft entries and expiring leases whose data other threads read ahead, before the member's thread needs them.
 #[derive(Debug, Default)]
 pub(super) struct Prefetch {
+    /// Whether the member is under memory pressure, and so prefetches the store's pages that each raft entry needs.
     is_on: bool,
     entries: Entries,
     leases: Progress,
 }
 
 impl Prefetch {
-    /// Whether the member is under memory pressure, and so prefetches the store's pages that each raft entry needs.
-    pub(super) fn is_on(&self) -> bool {
-        self.is_on
-    }
-
     /// Whether the leases that expire next are being prefetched.
     pub(super) fn is_reading_leases(&self) -> bool {
         self.leases == Progress::UnderWay

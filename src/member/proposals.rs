@@ -12,6 +12,7 @@ use urd_base::limits;
 use urd_store::command::BatchBuilder;
 use urd_wal::disk::Disk;
 
+use crate::late_write::LateWrite;
 use crate::settings::{Bounds, Settings};
 use crate::upkeep::Upkeep;
 use crate::waiters::{MemberDriver, Origin, Owner, Part, Proposal};
@@ -64,10 +65,14 @@ impl Proposals {
         self.queue.is_empty()
     }
 
+    /// When the first request of the oldest batch arrived.
+    pub(super) fn oldest(&self) -> Option<Instant> {
+        self.queue.front().map(|queued| queued.since)
+    }
+
     /// Whether the queue should become an entry now, while `writes` log writes are in flight.
     fn is_worth_a_write(&self, writes: usize, is_disk_stuck: bool) -> bool {
         match writes {
-            _ if self.queue.is_empty() => false,
             0 => true,
             // If the local disk is stuck, allow one extra log write in flight: its entry shows which followers' disks still work.
             _ if is_disk_stuck => writes <= limits::LOG_WRITES_IN_FLIGHT,
@@ -142,18 +147,28 @@ impl Proposals {
         settings: &Settings,
         driver: &mut MemberDriver<impl Disk>,
         upkeep: &Upkeep<impl Disk>,
+        late_write: &LateWrite,
     ) -> Result<bool, (Unavailable, Vec<Part>)> {
-        let (writes, is_stuck) = (driver.writer().writes_in_flight(), driver.disks().is_stuck());
+        if self.queue.is_empty() || !driver.node().can_propose() {
+            return Ok(false);
+        }
+        // While this member's write is late, the other disks set the pace: an entry follows when the last one has its outcome.
+        let is_ahead = late_write.runs_ahead() && driver.pending_proposals() == 0;
+        let is_due = is_ahead
+            || self.is_worth_a_write(driver.writer().writes_in_flight(), driver.disks().is_stuck());
         // While log writes wait for disk space, batches are not delayed, but fail at once with `DiskFull`.
         let is_refused = upkeep.space.is_write_waiting();
-        if !driver.node().can_propose()
-            || !is_refused
-                && (!self.is_worth_a_write(writes, is_stuck)
-                    || self.pauses(world.now(), driver, upkeep))
-        {
+        if !is_refused && (!is_due || self.pauses(world.now(), driver, upkeep)) {
+            return Ok(false);
+        }
+        let is_memory_full = upkeep.is_memory_full(driver);
+        if is_memory_full && !upkeep.space.is_full() {
             return Ok(false);
         }
         let Some(queued) = self.join(settings.bounds) else { return Ok(false) };
+        if is_memory_full {
+            return Err((Unavailable::DiskFull, queued.parts));
+        }
         // A leader needs log space for the batch. A follower only forwards it, but refuses it if its own log is full: it could
         // not append the resulting entry, and so would never learn the outcome.
         let is_log_full = upkeep.space.is_log_full();

@@ -22,6 +22,8 @@ pub struct Published {
     pub is_disk_full: bool,
     /// Members with slow disks. A follower judges only its own disk, and the leader those of all members.
     pub slow_disks: Arc<[MemberId]>,
+    /// Whether this member cannot keep up with the cluster, so that its clients should use other members.
+    pub sheds_clients: bool,
     /// The marks of the log's entries after `view`.
     pub unapplied_marks: Arc<[Mark]>,
 }
@@ -38,6 +40,7 @@ impl Published {
             sizes: store.statistics(),
             is_disk_full: false,
             slow_disks: Arc::default(),
+            sheds_clients: false,
             unapplied_marks: Arc::default(),
         }
     }

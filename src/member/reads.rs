@@ -1,35 +1,47 @@
 //! Read indexes: all reads that wait share one confirmation of the commit index by a quorum.
 //!
 //! Requests about leases wait for a read index too, since only a member that still leads may respond to them. A follower
-//! forwards them to its leader instead.
+//! forwards them to its leader instead, and again if that leader fails: renewing a lease twice does no harm.
 
 use std::time::{Duration, Instant};
 
+use slab::Slab;
 use urd_base::error::Unavailable;
 use urd_base::ids::MemberId;
 use urd_wal::disk::Disk;
 
+use crate::lease_request::LeaseResponse;
 use crate::leases::{Client, Leases, timeout_error};
 use crate::peer_request::{PeerRequest, PeerResponse};
 use crate::settings::Settings;
 use crate::waiters::{MemberDriver, Purpose, Reader, Ticket};
 use crate::world::{RequestId, Response, World};
 
-/// Linearizable reads and lease requests for which no read index was requested yet.
+/// Linearizable reads and lease requests that are not with this member's raft.
 #[derive(Default)]
-pub(super) struct Reads(Vec<Reader>);
+pub(super) struct Reads {
+    /// Those for which no read index was requested yet.
+    waiting: Vec<Reader>,
+    /// Lease requests at `leader`, by the number of the call. `None` once they were taken back, until the call ends.
+    forwarded: Slab<Option<Reader>>,
+    /// Lease requests that `leader` has not served. They wait for the next tick, or for another leader.
+    failed: Vec<Reader>,
+    leader: Option<MemberId>,
+}
 
 impl Reads {
     pub(super) fn push(&mut self, now: Instant, purpose: Purpose) {
-        self.0.push(Reader { since: now, purpose });
+        self.waiting.push(Reader { since: now, purpose });
     }
 
     pub(super) fn extend(&mut self, readers: Vec<Reader>) {
-        self.0.extend(readers);
+        self.waiting.extend(readers);
     }
 
+    /// Takes the requests that are older than `timeout`, and lets the other failed ones try again. Called at each tick.
     pub(super) fn take_overdue(&mut self, now: Instant, timeout: Duration) -> Vec<Reader> {
-        self.0.extract_if(.., |reader| now.duration_since(reader.since) > timeout).collect()
+        self.waiting.append(&mut self.failed);
+        self.waiting.extract_if(.., |reader| now.duration_since(reader.since) > timeout).collect()
     }
 
     /// Requests one read index for all waiting reads and lease requests. A follower forwards the latter to its leader instead.
@@ -38,38 +50,63 @@ impl Reads {
         world: &impl World,
         settings: &Settings,
         driver: &mut MemberDriver<impl Disk>,
-        leases: &mut Leases,
     ) {
-        if self.0.is_empty() {
+        if self.leader != driver.node().leader() {
+            self.leader = driver.node().leader();
+            self.waiting.append(&mut self.failed);
+            self.waiting.extend(self.forwarded.iter_mut().filter_map(|(_, reader)| reader.take()));
+        }
+        if self.waiting.is_empty() {
             return;
         }
-        if let Some(leader) = driver.node().leader().filter(|leader| *leader != settings.member) {
-            self.forward_leases(world, leader, leases);
+        if let Some(leader) = self.leader.filter(|leader| *leader != settings.member) {
+            self.forward_leases(world, leader);
         }
-        if !self.0.is_empty()
-            && let Err((_, readers)) = driver.read_index(std::mem::take(&mut self.0))
+        if !self.waiting.is_empty()
+            && let Err((_, readers)) = driver.read_index(std::mem::take(&mut self.waiting))
         {
-            self.0 = readers;
+            self.waiting = readers;
         }
     }
 
     /// Forwards the waiting lease requests, such as renewals, from this follower to `leader`.
-    fn forward_leases(&mut self, world: &impl World, leader: MemberId, leases: &mut Leases) {
+    fn forward_leases(&mut self, world: &impl World, leader: MemberId) {
         let is_read = |reader: &Reader| matches!(reader.purpose, Purpose::Reads { .. });
-        for Reader { purpose, .. } in self.0.extract_if(.., |reader| !is_read(reader)) {
-            match purpose {
-                Purpose::Leases { shard, requests } => {
-                    let (keys, requests) = requests.into_iter().unzip();
-                    let number = leases.forward(shard, keys);
+        for reader in self.waiting.extract_if(.., |reader| !is_read(reader)) {
+            match &reader.purpose {
+                Purpose::Leases { requests, .. } => {
+                    let requests = requests.iter().map(|(_, request)| *request).collect();
+                    let number = self.forwarded.insert(Some(reader));
                     world.request(leader, RequestId::Leases(number), PeerRequest::Leases(requests));
                 }
                 // Refuse lease requests of a peer that took this follower for the leader. The peer will retry.
                 Purpose::PeerLeases { ticket, requests } => {
-                    refuse_peer(world, ticket, requests.len(), Unavailable::NoLeader);
+                    refuse_peer(world, *ticket, requests.len(), Unavailable::NoLeader);
                 }
                 Purpose::Reads { .. } => unreachable!("invariant: not a request about leases"),
             }
         }
+    }
+
+    /// Passes the leader's responses to the forwarded call `number` on to its shard, or keeps the requests for another attempt.
+    pub(super) fn end_forwarded(
+        &mut self,
+        world: &impl World,
+        number: usize,
+        responses: Vec<LeaseResponse>,
+    ) {
+        let Some(reader) = self.forwarded.try_remove(number).flatten() else { return };
+        let Purpose::Leases { shard, requests } = &reader.purpose else {
+            unreachable!("invariant: only a shard's lease requests are forwarded")
+        };
+        let is_deposed = |response: &LeaseResponse| {
+            matches!(response, Err(Unavailable::NoLeader | Unavailable::LeaderChanged))
+        };
+        if responses.len() != requests.len() || responses.iter().any(is_deposed) {
+            return self.failed.push(reader);
+        }
+        let keys = requests.iter().map(|(key, _)| *key);
+        world.respond(*shard, Response::Leases(keys.zip(responses).collect()));
     }
 }
 

@@ -21,8 +21,7 @@ pub struct Settings {
     pub strict_reconfig_check: bool,
     /// The feature gate `AutoPromoteLearners`: all learners become voters once they have caught up.
     pub promotes_learners: bool,
-    /// This member's `--leader-priority`. Leadership moves to the healthy voter with the highest one.
-    pub priority: u32,
+    pub failover: Failover,
     /// Number of v2 events that the store keeps (`--v2-history`).
     pub v2_history: u64,
     /// Number of log entries after which a checkpoint begins (`--snapshot-count`).
@@ -35,6 +34,21 @@ pub struct Settings {
     /// A request that takes longer than this is logged as slow.
     pub slow_request: Duration,
     pub bounds: Bounds,
+}
+
+/// The settings by which leadership and clients move to other members.
+#[derive(Clone, Copy, Debug)]
+pub struct Failover {
+    /// This member's `--leader-priority`. Leadership moves to the healthy voter with the highest one.
+    pub priority: u32,
+    /// The time between two ticks.
+    pub heartbeat_interval: Duration,
+    /// A follower suspects its leader after this much silence, or later if the leader is far away or alarms were false.
+    pub silence_max: Duration,
+    /// `--shed-clients`.
+    pub sheds_clients: bool,
+    /// False for an arbiter.
+    pub takes_clients: bool,
 }
 
 /// Limits of the size of entries, of the work in a pass, and of the memory for changes that no checkpoint has yet.

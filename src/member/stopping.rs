@@ -12,7 +12,7 @@ use crate::leases::Leases;
 use crate::settings::Settings;
 use crate::upkeep::Upkeep;
 use crate::waiters::MemberDriver;
-use crate::world::{World, priority_of};
+use crate::world::World;
 
 /// How long a shutdown waits for its checkpoint. With the limits for draining calls, transferring leadership and closing sockets,
 /// the sum is below 30 s, after which Kubernetes kills a process.
@@ -79,8 +79,7 @@ impl Stopping {
         settings: &Settings,
         driver: &mut MemberDriver<impl Disk>,
     ) -> bool {
-        let successor = driver.disks().successor(driver.node(), |id| priority_of(world, id));
-        let Some(successor) = successor else { return true };
+        let Some(successor) = driver.successor() else { return true };
         let now = world.now();
         let patience = (2 * settings.election_timeout).min(LEADER_TRANSFER_TIMEOUT);
         let until = *self.transfer_until.get_or_insert(now + patience);

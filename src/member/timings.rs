@@ -4,11 +4,13 @@ use std::time::{Duration, Instant};
 
 use urd_base::ids::Index;
 
+use super::late_write::LateWrite;
 use super::write_times::WriteTimes;
 
 /// Measurements of log writes and commits, and the time limit of the current pass.
 pub(super) struct Timings {
     pub(super) writes: WriteTimes,
+    pub(super) late_write: LateWrite,
     pub(super) commit: Commit,
     /// Deadline for applying entries in the current pass of the member's loop. No further slice of that work begins after it.
     pub(super) turns_until: Instant,
@@ -16,7 +18,12 @@ pub(super) struct Timings {
 
 impl Timings {
     pub(super) fn new(now: Instant) -> Self {
-        Self { writes: WriteTimes::default(), commit: Commit::default(), turns_until: now }
+        Self {
+            writes: WriteTimes::default(),
+            late_write: LateWrite::default(),
+            commit: Commit::default(),
+            turns_until: now,
+        }
     }
 }
 

@@ -48,6 +48,11 @@ impl<D: Disk> Upkeep<D> {
         }
     }
 
+    /// Whether the member must take no further writes until a checkpoint has freed memory.
+    pub(super) fn is_memory_full(&self, driver: &MemberDriver<impl Disk>) -> bool {
+        self.checkpoints.is_memory_full(&driver.statistics())
+    }
+
     /// Starts the storage engine's due jobs, such as checkpoints. All applied entries must be published. If a compaction has to
     /// wait for lagging watchers, returns the time at which to call again.
     pub(super) fn start_jobs(

@@ -21,10 +21,12 @@ use urd_wal::disk::Disk;
 use urd_wal::{Completed, Prepared, WriteError};
 
 use crate::applied::Applied;
+use crate::condition::Condition;
 use crate::lease_request::{LeaseRequest, LeaseResponse};
 use crate::peer_request::{PeerRequest, PeerResponse};
 use crate::published::Published;
 use crate::raft::Write;
+use crate::settings::Settings;
 use crate::slow::SlowEntry;
 use crate::stages::Stages;
 use crate::waiters::{Key, Ticket};
@@ -159,6 +161,12 @@ pub struct Connection {
     pub understands: Option<Version>,
     /// The peer's `--leader-priority`.
     pub priority: u32,
+    /// The time since the peer has last responded to a ping.
+    pub silence: Duration,
+    /// A running average of the time that a ping takes.
+    pub round_trip: Duration,
+    /// The peer's last report. `None` before the first one, and from an earlier release.
+    pub condition: Option<Condition>,
 }
 
 /// Measurements for metrics and log messages. They have no influence on what the member does.
@@ -246,6 +254,11 @@ pub trait World: 'static {
     fn respond_to_peer(&self, ticket: Ticket, response: PeerResponse);
     /// The connection to `member`, if there is one.
     fn connection(&self, member: MemberId) -> Option<Connection>;
+    /// Whether `member` has closed its connection, and has neither accepted nor made one since. [`PeerEvent::Unreachable`]
+    /// comes when that begins.
+    fn is_gone(&self, member: MemberId) -> bool;
+    /// Reports this member's condition to all peers, now and on later connections, unless they have it.
+    fn report_condition(&self, condition: Condition);
     /// The disk of `member`, if this member is that one or [has met it](crate::admission).
     fn disk_of(&self, member: MemberId) -> Option<DiskId>;
     /// The members have changed: connects to new ones, and disconnects from removed ones.
@@ -256,7 +269,11 @@ pub trait World: 'static {
     fn measure(&self, measurement: Measurement<'_>);
 }
 
-/// The `--leader-priority` of another member, if it is connected.
-pub(super) fn priority_of(world: &impl World, member: MemberId) -> Option<u32> {
-    Some(world.connection(member)?.priority)
+/// The connection to another member, if that has responded to one of the last three pings. An election timeout has four.
+pub(super) fn reached(
+    world: &impl World,
+    settings: &Settings,
+    member: MemberId,
+) -> Option<Connection> {
+    world.connection(member).filter(|it| it.silence < settings.election_timeout * 3 / 4)
 }

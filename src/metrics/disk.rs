@@ -66,6 +66,8 @@ impl Disk {
         page.gauge("etcd_disk_defrag_inflight", help, under_way);
         let help = "Whether the disk is full. If it is, this member rejects writes and still serves reads.";
         page.gauge("urd_disk_full", help, u8::from(published.is_disk_full));
+        let help = "Whether this member cannot keep up with the cluster, and sends its clients to the others.";
+        page.gauge("urd_sheds_clients", help, u8::from(published.sheds_clients));
         let name = "urd_disk_slow";
         let help = "Whether most writes to a member's log take longer than a heartbeat interval. The leader shows all members.";
         page.head(name, help, "gauge");

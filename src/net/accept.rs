@@ -1,23 +1,38 @@
 //! Accepts connections.
 
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use urd_runtime::{self as runtime, AcceptedTcpStream};
 
 use super::connection::serve;
 use super::connections::Connections;
+use super::descriptors;
 use super::listener::{Bound, Listener, ListenerOptions};
-use crate::rpc::Service;
+use crate::rpc::{Scope, Service};
 
 /// Pause after `accept` has failed.
 const RETRY: Duration = Duration::from_millis(100);
+/// Pause between two warnings about connections that were closed for lack of descriptors.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Passes each accepted connection to `take`. Dropping the future stops that, and closes the listener.
-pub async fn accept(listener: Listener, take: impl Fn(AcceptedTcpStream)) {
+/// Passes each accepted connection to `take`, unless too few file descriptors are left for a listener of `scope`. Dropping the
+/// future stops that, and closes the listener.
+pub async fn accept(listener: Listener, scope: Scope, take: impl Fn(AcceptedTcpStream)) {
+    let mut next_warning = Instant::now();
     loop {
         match listener.accept().await {
-            Ok(accepted) => take(accepted),
+            Ok(accepted) if descriptors::has_spare(scope) => take(accepted),
+            Ok(accepted) => {
+                drop(accepted.bind_to_executor());
+                if Instant::now() >= next_warning {
+                    next_warning = Instant::now() + WARNING_INTERVAL;
+                    tracing::warn!(
+                        "closing new connections at {}: few file descriptors are left; raise the limit of open files (ulimit -n)",
+                        scope.flag()
+                    );
+                }
+            }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
                 runtime::sleep(RETRY).await;
@@ -34,7 +49,7 @@ pub fn accept_all<S: Service>(
 ) -> Vec<runtime::Task<()>> {
     let accepting = listeners.into_iter().map(|(bound, options)| {
         let (service, connections) = (Rc::clone(service), Rc::clone(connections));
-        runtime::spawn_local(accept(bound.listen(), move |accepted| {
+        runtime::spawn_local(accept(bound.listen(), options.scope, move |accepted| {
             let (service, connections) = (Rc::clone(&service), Rc::clone(&connections));
             let stream = accepted.bind_to_executor();
             runtime::spawn_local(serve(stream, options.clone(), service, connections)).detach();

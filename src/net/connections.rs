@@ -43,9 +43,17 @@ pub struct Connections {
     handshakes: Rc<Handshakes>,
     started: Instant,
     tick: Cell<u64>,
-    draining: Cell<bool>,
+    intake: Cell<Intake>,
     drained: RefCell<Vec<Waker>>,
     alarm: Rc<Alarm>,
+}
+
+/// Whether a shard takes new requests.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Intake {
+    Open,
+    Shedding,
+    Draining,
 }
 
 /// Lets the shard's task that checks timeouts end a connection's calls when their deadlines pass.
@@ -77,7 +85,7 @@ impl Connections {
             handshakes: Rc::default(),
             started: Instant::now(),
             tick: Cell::new(0),
-            draining: Cell::new(false),
+            intake: Cell::new(Intake::Open),
             drained: RefCell::new(Vec::new()),
             alarm: Rc::clone(&alarm),
         });
@@ -104,12 +112,25 @@ impl Connections {
     /// Begins a graceful shutdown: no new requests; each connection closes after its calls have ended. Later connections
     /// are closed at once.
     pub fn drain(&self) {
-        self.draining.set(true);
+        self.intake.set(Intake::Draining);
         for (_, control) in self.controls.borrow().iter() {
             control.drain.set(true);
             control.wake();
         }
         self.wake_drained();
+    }
+
+    /// Begins or ceases to send gRPC clients to other servers. Their connections get a GOAWAY, and their open calls go on.
+    ///
+    /// A new connection gets no frame before its first request. gRPC's clients wait for the server's SETTINGS, and use their
+    /// other endpoints meanwhile. A refusal would make them back off for longer than the fault lasts. Probes do not wait, and are
+    /// served.
+    pub fn set_shedding(&self, sheds: bool) {
+        if self.is_draining() {
+            return;
+        }
+        self.intake.set(if sheds { Intake::Shedding } else { Intake::Open });
+        self.controls.borrow().iter().for_each(|(_, control)| control.wake());
     }
 
     pub async fn drained(&self) {
@@ -136,7 +157,11 @@ impl Connections {
     }
 
     pub(super) fn is_draining(&self) -> bool {
-        self.draining.get()
+        self.intake.get() == Intake::Draining
+    }
+
+    pub(super) fn is_shedding(&self) -> bool {
+        self.intake.get() == Intake::Shedding
     }
 
     /// Adds a connection to the shard's registry for timeouts and shutdown, until the returned guard is dropped.

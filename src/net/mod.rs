@@ -30,6 +30,7 @@ mod connection;
 mod connections;
 mod control;
 mod deadline;
+mod descriptors;
 mod gateway;
 mod grpc;
 mod gzip;

@@ -6,6 +6,7 @@ use thiserror::Error;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::version::{self, Range, Version};
 use urd_member::admission::Card;
+use urd_member::condition::Condition;
 
 use super::error::{RefusalReason, RequestError};
 
@@ -36,6 +37,7 @@ pub(super) enum Kind {
     ChunkAck = 13,
     Resume = 14,
     Card = 15,
+    Condition = 16,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -171,6 +173,11 @@ pub(super) fn welcome(body: &[u8]) -> Result<Range, Malformed> {
 /// Reads the body of a CARD frame.
 pub(super) fn card(body: &[u8]) -> Result<Card, Malformed> {
     Card::decode(body).ok_or(Malformed::Body("a card that is cut short or invalid"))
+}
+
+/// Reads the body of a CONDITION frame.
+pub(super) fn condition(body: &[u8]) -> Result<Condition, Malformed> {
+    Condition::decode(body).ok_or(Malformed::Body("a condition that is cut short"))
 }
 
 const REASONS: [RefusalReason; 10] = [

@@ -228,7 +228,7 @@ impl ConnectionGuard {
         let since = Instant::now();
         let control_of = peer.filter(|_| hello.purpose == Purpose::Control).map(Rc::clone);
         if let Some(peer) = &control_of {
-            peer.incoming_since.set(Some(since));
+            peer.liveness.begin_incoming(since);
         }
         Self { shared: Rc::clone(shared), is_member, control_of, since }
     }
@@ -241,9 +241,9 @@ impl Drop for ConnectionGuard {
         }
         // Mark the peer as disconnected only if no newer control connection has replaced the closed one.
         if let Some(peer) = &self.control_of
-            && peer.incoming_since.get() == Some(self.since)
+            && peer.liveness.incoming_since.get() == Some(self.since)
         {
-            peer.incoming_since.set(None);
+            peer.liveness.incoming_since.set(None);
         }
     }
 }
@@ -278,6 +278,7 @@ async fn take_messages(
                     return Err(Broken::Refuted);
                 }
             }
+            Kind::Condition => peer.liveness.condition.set(Some(frame::condition(&body)?)),
             Kind::Ping => {
                 check_ping(&body)?;
                 out.clear();

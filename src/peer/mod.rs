@@ -20,6 +20,7 @@ mod connection;
 mod error;
 mod frame;
 mod incoming;
+mod liveness;
 mod outgoing;
 pub mod probe;
 mod queue;

@@ -103,6 +103,8 @@ impl Remote {
     /// connects only when a request waits to be sent.
     async fn stay_connected(&self, shared: &Rc<Shared>, purpose: Purpose) {
         let mut retry = limits::PEER_RETRY_MIN;
+        // Addresses that are still to be tried at once, after a control connection has ended.
+        let mut untried = 0;
         for attempt in 0.. {
             if purpose == Purpose::Request && !self.requests.has_unsent() {
                 self.requests.wake.notified().await;
@@ -118,18 +120,38 @@ impl Remote {
                 }
                 Err(ended) => Some(ended),
             };
-            if purpose == Purpose::Control && self.outgoing_since.take().is_some() {
-                self.traffic.borrow_mut().disconnects += 1;
+            if purpose == Purpose::Control {
+                untried = self.end_attempt(shared, untried);
             }
             if self.may_end(purpose) {
                 return;
             }
             self.traffic.borrow_mut().failures += 1;
             self.lose_connection(shared, purpose, ended);
+            if untried > 0 {
+                continue;
+            }
             let jitter = self.random.borrow_mut().draw() % 100;
-            sleep(retry.mul_f64(0.75 + jitter as f64 / 200.0)).await;
+            let pause = sleep(retry.mul_f64(0.75 + jitter as f64 / 200.0));
+            or(pause, self.liveness.has_connected.notified()).await;
             retry = (retry * 2).min(limits::PEER_RETRY_MAX);
         }
+    }
+
+    /// Records that the control connection has ended, or could not be made. Returns how many addresses are now to be tried
+    /// without a pause. If all of them fail, the peer is gone.
+    fn end_attempt(&self, shared: &Shared, untried: usize) -> usize {
+        if let Some(since) = self.liveness.outgoing_since.take() {
+            self.traffic.borrow_mut().disconnects += 1;
+            // A peer that closes each connection at once must not be dialled in a tight loop.
+            let has_lasted = since.elapsed() >= limits::PEER_RETRY_MIN;
+            return if has_lasted { self.addresses.borrow().len() } else { 0 };
+        }
+        if untried == 1 {
+            self.liveness.is_gone.set(true);
+            shared.handler.unreachable(self.id);
+        }
+        untried.saturating_sub(1)
     }
 
     /// Whether the peer was removed from the cluster, and no message waits for the connection with this purpose.
@@ -212,7 +234,7 @@ impl Remote {
         writer: Writer,
     ) -> Result<(), Broken> {
         if purpose == Purpose::Control {
-            self.outgoing_since.set(Some(Instant::now()));
+            self.liveness.begin_outgoing();
             // A new connection is logged in etcd's words, because entrypoint scripts wait for that line.
             tracing::info!(
                 "local-member-id" = %shared.options.member,
@@ -226,7 +248,7 @@ impl Remote {
                 None => self.send_requests(shared, &writer).await,
             }
         };
-        let ended = or(sent, self.receive(shared, reader)).await;
+        let ended = or(sent, self.receive(shared, purpose, reader)).await;
         if let Some(queue) = self.queue(purpose) {
             queue.is_writing.set(false);
         }
@@ -235,7 +257,12 @@ impl Remote {
     }
 
     /// Reads pongs and responses from an outgoing connection until it ends.
-    async fn receive(&self, shared: &Shared, mut reader: Reader) -> Result<(), Broken> {
+    async fn receive(
+        &self,
+        shared: &Shared,
+        purpose: Purpose,
+        mut reader: Reader,
+    ) -> Result<(), Broken> {
         reader.body_max = limits::PEER_REQUEST_BYTES_MAX + Numbered::HEAD_BYTES;
         loop {
             let (kind, body) = reader.frame_within(shared.options.silence_max).await?;
@@ -244,7 +271,11 @@ impl Remote {
                 Kind::Pong => {
                     let Some(sent) = body.first_chunk::<8>() else { continue };
                     let took = shared.nanoseconds().saturating_sub(u64::from_le_bytes(*sent));
-                    self.traffic.borrow_mut().record_round_trip(Duration::from_nanos(took));
+                    let took = Duration::from_nanos(took);
+                    self.traffic.borrow_mut().record_round_trip(took);
+                    if purpose == Purpose::Control {
+                        self.liveness.record_pong(took);
+                    }
                 }
                 Kind::Response => {
                     let response = Numbered::decode(body)?;
@@ -256,6 +287,9 @@ impl Remote {
     }
 
     /// Writes the queued raft messages to the peer, many in one write, and sends a ping every `ping_interval`.
+    ///
+    /// On the control connection, a ping joins other frames three times as often. So with each heartbeat, a follower finds out
+    /// whether its leader still receives.
     async fn send_messages(
         &self,
         shared: &Shared,
@@ -266,11 +300,19 @@ impl Remote {
         let mut out = Vec::new();
         // The first ping is due at once, to show that the new connection works.
         let mut ping_at = Instant::now();
+        let mut reported = None;
         loop {
             self.check_handshake(shared)?;
             out.clear();
             if purpose == Purpose::Control && self.cards.is_outdated.take() && self.knows_cards() {
                 frame::put(&mut out, Kind::Card, |out| out.extend(shared.card()));
+            }
+            if purpose == Purpose::Control
+                && let Some(condition) = shared.condition.get()
+                && reported.replace(condition) != Some(condition)
+                && self.knows_cards()
+            {
+                frame::put(&mut out, Kind::Condition, |out| condition.encode(out));
             }
             while out.len() < PEER_GATHER_BYTES
                 && let Some(message) = queue.pop()
@@ -283,7 +325,10 @@ impl Remote {
                 });
             }
             let now = Instant::now();
-            if now >= ping_at {
+            let may_join = purpose == Purpose::Control && !out.is_empty();
+            let early =
+                if may_join { shared.options.ping_interval * 2 / 3 } else { Duration::ZERO };
+            if now + early >= ping_at {
                 ping_at = now + shared.options.ping_interval;
                 shared.put_ping(&mut out);
             }

@@ -81,6 +81,7 @@ fn decode(kind: Kind, body: Bytes, from: MemberId, to: MemberId) -> Result<Recei
         Kind::Ping => Received::Ping(body),
         Kind::Hello => Received::Other(Hello::decode([0; 2], &body)?.purpose as u8),
         Kind::Card => frame::card(&body).map(|_| Received::Other(kind as u8))?,
+        Kind::Condition => frame::condition(&body).map(|_| Received::Other(kind as u8))?,
         Kind::Refusal => frame::refusal(&body).map(|_| Received::Other(kind as u8))?,
         _ => Received::Other(kind as u8),
     })

@@ -3,7 +3,6 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::time::Instant;
 
 use raft::eraftpb::{Message, MessageType};
 use tokio::sync::Notify;
@@ -16,6 +15,7 @@ use urd_member::admission::{Card, Mismatch};
 use super::address::Address;
 use super::connection::Broken;
 use super::frame::Purpose;
+use super::liveness::Liveness;
 use super::queue::{MessageQueue, Requests};
 use super::refused::Logged;
 use super::shared::Shared;
@@ -38,10 +38,7 @@ pub(super) struct Remote {
     pub(super) bulk: MessageQueue,
     pub(super) requests: Requests,
     pub(super) traffic: Rc<RefCell<PeerTraffic>>,
-    /// When the current control connection to the peer was made. `None` while there is none.
-    pub(super) outgoing_since: Cell<Option<Instant>>,
-    /// When the current control connection from the peer was made. `None` while there is none.
-    pub(super) incoming_since: Cell<Option<Instant>>,
+    pub(super) liveness: Liveness,
     /// The protocol versions that the peer's release understands, from its last handshake. `None` before the first one.
     pub(super) understood: Cell<Option<Range>>,
     pub(super) priority: Cell<u32>,
@@ -64,8 +61,7 @@ impl Remote {
             bulk: MessageQueue::default(),
             requests: Requests::default(),
             traffic: Rc::new(RefCell::new(PeerTraffic::new(id))),
-            outgoing_since: Cell::new(None),
-            incoming_since: Cell::new(None),
+            liveness: Liveness::default(),
             understood: Cell::new(None),
             priority: Cell::new(0),
             cards: Cards::default(),
@@ -134,11 +130,6 @@ impl Remote {
             self.left.notified().await;
         }
         Ok(())
-    }
-
-    /// Since when there are control connections both to and from the peer. `None` while either is missing.
-    pub(super) fn connected_since(&self) -> Option<Instant> {
-        Some(self.outgoing_since.get()?.max(self.incoming_since.get()?))
     }
 
     /// Records the disk on the peer's card, which agrees with this member's. Nothing may be taken from the peer before this ends.

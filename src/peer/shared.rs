@@ -18,6 +18,7 @@ use urd_base::limits;
 use urd_base::version::{self, Range, UNDERSTOOD, Version};
 use urd_client::tls::Identity;
 use urd_member::admission::{Card, Mismatch};
+use urd_member::condition::Condition;
 
 use super::error::Refusal;
 use super::frame::{self, Hello, Kind, PRIORITY_DEFAULT, Purpose};
@@ -92,6 +93,7 @@ pub trait Handler {
     /// Handles a raft message that was received from a peer and validated.
     fn message(&self, message: Message);
     /// Called when the connection for entries to `peer` fails, or an append to it is dropped because the queue is full.
+    /// Also called when the peer [is gone](super::Transport::is_gone).
     fn unreachable(&self, peer: MemberId);
     /// Responds to a request. `from` is `None` if it comes from a process that is not a member. The future is dropped when
     /// the connection ends.
@@ -115,6 +117,8 @@ pub(super) struct Shared {
     pub(super) required: Cell<Version>,
     /// Number of open connections from processes that are not members.
     pub(super) non_members: Cell<usize>,
+    /// The condition that this member reports to its peers. `None` until it has one.
+    pub(super) condition: Cell<Option<Condition>>,
     pub(super) logged: Logged,
     pub(super) resumable: Resumable,
 }
@@ -133,6 +137,7 @@ impl Shared {
             is_stopping: Cell::new(false),
             required: Cell::new(version::FIRST),
             non_members: Cell::new(0),
+            condition: Cell::new(None),
             logged: Logged::default(),
             resumable: Resumable::default(),
         })

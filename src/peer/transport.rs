@@ -12,6 +12,8 @@ use urd_base::limits;
 use urd_base::traffic::PeerTraffic;
 use urd_base::version::{UNDERSTOOD, Version};
 use urd_client::tls::Identity;
+use urd_member::Connection;
+use urd_member::condition::Condition;
 use urd_runtime as runtime;
 
 use super::address::{Address, Peer};
@@ -157,30 +159,50 @@ impl Transport {
 
     /// The highest cluster version that `peer` supports. `None` if it is not connected.
     pub fn highest_version(&self, peer: MemberId) -> Option<Version> {
-        let peer = self.peers.get(peer).filter(|peer| peer.connected_since().is_some())?;
+        let peer = self.peers.get(peer).filter(|peer| peer.liveness.connected_since().is_some())?;
         Some(peer.understood.get()?.highest)
     }
 
     /// Since when this member and `peer` are connected in both directions. `None` if they are not.
     pub fn connected_since(&self, peer: MemberId) -> Option<Instant> {
-        self.peers.get(peer)?.connected_since()
+        self.peers.get(peer)?.liveness.connected_since()
     }
 
     /// Whether a process at the peer's address accepts connections as that member.
     pub fn answers(&self, peer: MemberId) -> bool {
-        self.peers.get(peer).is_some_and(|peer| peer.outgoing_since.get().is_some())
+        self.peers.get(peer).is_some_and(|peer| peer.liveness.outgoing_since.get().is_some())
     }
 
-    /// The `--leader-priority` that `peer` sent last. 0 if the peer is unknown or was never reached.
-    pub fn priority(&self, peer: MemberId) -> u32 {
-        self.peers.get(peer).map_or(0, |peer| peer.priority.get())
+    /// The state of the control connections with `peer`. `None` unless both are there.
+    pub fn connection(&self, peer: MemberId) -> Option<Connection> {
+        let peer = self.peers.get(peer)?;
+        Some(Connection {
+            age: peer.liveness.connected_since()?.elapsed(),
+            understands: peer.understood.get().map(|range| range.highest),
+            priority: peer.priority.get(),
+            silence: peer.liveness.silence(),
+            round_trip: peer.liveness.round_trip(),
+            condition: peer.liveness.condition.get(),
+        })
+    }
+
+    /// Whether `peer` has closed its connection, and has neither accepted nor made one since.
+    pub fn is_gone(&self, peer: MemberId) -> bool {
+        self.peers.get(peer).is_some_and(|peer| peer.liveness.is_gone.get())
+    }
+
+    /// Reports this member's condition to all peers, now and on later connections.
+    pub fn report_condition(&self, condition: Condition) {
+        if self.shared.condition.replace(Some(condition)) != Some(condition) {
+            self.peers.0.borrow().values().for_each(|peer| peer.control.wake.notify_one());
+        }
     }
 
     /// A copy of the counters of the traffic with a peer. `None` for this member and for unknown ones.
     pub fn traffic(&self, peer: MemberId) -> Option<PeerTraffic> {
         let peer = self.peers.get(peer)?;
         let counted = peer.traffic.borrow().clone();
-        Some(PeerTraffic { is_active: peer.connected_since().is_some(), ..counted })
+        Some(PeerTraffic { is_active: peer.liveness.connected_since().is_some(), ..counted })
     }
 
     /// Refuses new peer connections, and waits up to `FLUSH_TIMEOUT` until queued messages are written. Existing connections stay
@@ -190,7 +212,9 @@ impl Transport {
         wait_for_flush(FLUSH_TIMEOUT / 100, || {
             let peers = self.peers.0.borrow();
             // Do not wait for a peer without a connection: its queue would not drain.
-            peers.values().all(|peer| peer.outgoing_since.get().is_none() || peer.has_sent_all())
+            peers
+                .values()
+                .all(|peer| peer.liveness.outgoing_since.get().is_none() || peer.has_sent_all())
         })
         .await;
     }

@@ -1,12 +1,10 @@
-//! `benches/failover`: how long writes fail after the leader's death, for etcd and for Urd.
+//! `benches/failover`: how long writes pause after a fault of the leader, for etcd and for Urd.
 //!
-//! A client puts all the time at all members of a cluster on this machine. The leader is killed with SIGKILL. The
-//! result is the time from there to the first acknowledgement of a put that was sent later. Then the killed member
-//! restarts. When it has caught up, the next leader is killed. Both servers have the same tick intervals. An election
-//! takes between one and two election timeouts, so the results vary by that much.
+//! A client puts all the time at all members of a cluster on this machine. Both servers have their default timeouts, unless
+//! flags set them. After each fault the member comes back, and when it has caught up, the next leader has the fault.
 //!
-//! With `--by removal` the leader is removed from the cluster instead, each time from a new one. The result is then the
-//! longest time without an acknowledgement after the removal.
+//! For a killed or frozen leader, the result is the time until the first acknowledgement of a put that was sent later. For one
+//! that is stopped or removed, it is the longest time without an acknowledgement. Each removal has a new cluster.
 
 #[macro_use]
 extern crate urd_tools;
@@ -16,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use urd_benches::cargo;
 use urd_benches::cluster::{Cluster, Program, Security};
 use urd_benches::prober::Prober;
@@ -30,25 +28,42 @@ const QUIET: Duration = Duration::from_millis(500);
 
 /// Observed time after a removal.
 const AFTER_REMOVAL: Duration = Duration::from_secs(4);
+/// How long a leader stays frozen after the pause has ended. One that is back sooner would count as a false alarm.
+const FROZEN: Duration = Duration::from_millis(1500);
 
 /// The event that ends the leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum By {
     /// Kill it and start it again
     Kill,
+    /// Freeze it with SIGSTOP, and let it continue
+    Freeze,
+    /// Stop it with SIGTERM, and start it again
+    Stop,
     /// Remove it, each time from a new cluster
     Removal,
 }
 
-/// Kills or removes the leader repeatedly, and prints how long no put succeeded.
+impl By {
+    fn fault(self) -> &'static str {
+        match self {
+            Self::Kill => "killed",
+            Self::Freeze => "frozen",
+            Self::Stop => "stopped",
+            Self::Removal => "removed",
+        }
+    }
+}
+
+/// Ends the leadership repeatedly, and prints how long no put succeeded.
 ///
 /// All members and the client run on this machine and share its cores.
 #[derive(Debug, Parser)]
 #[command(name = "failover")]
 struct Cli {
     /// How the leader is lost
-    #[arg(long, value_enum, default_value_t = By::Kill)]
-    by: By,
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "kill,freeze,stop")]
+    by: Vec<By>,
     /// Number of repetitions for each server
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     times: u32,
@@ -56,11 +71,11 @@ struct Cli {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(2..=7))]
     members: u32,
     /// The members' --heartbeat-interval, in milliseconds
-    #[arg(long, default_value_t = 100)]
-    heartbeat_interval: u32,
+    #[arg(long)]
+    heartbeat_interval: Option<u32>,
     /// The members' --election-timeout, in milliseconds
-    #[arg(long, default_value_t = 1000)]
-    election_timeout: u32,
+    #[arg(long)]
+    election_timeout: Option<u32>,
     /// Only this server: etcd or Urd
     #[arg(long, value_parser = ["etcd", "Urd"])]
     only: Option<String>,
@@ -86,7 +101,7 @@ fn main() -> ExitCode {
 }
 
 fn failover(cli: &Cli) -> io::Result<()> {
-    if cli.by == By::Kill && cli.members < 3 {
+    if cli.members < 3 && cli.by != [By::Removal] {
         return Err(io::Error::other(
             "of two members none can be lost: use three, or --by removal",
         ));
@@ -95,9 +110,8 @@ fn failover(cli: &Cli) -> io::Result<()> {
         Some(root) => root.clone(),
         None => cargo::target_directory().join("failover"),
     };
-    let (times, members) = (cli.times, cli.members);
     let mut table = Table::new(["milliseconds without writes", "median", "worst", "least"]);
-    for name in ["etcd", "Urd"] {
+    for (by, name) in cli.by.iter().flat_map(|by| [(*by, "etcd"), (*by, "Urd")]) {
         if cli.only.as_ref().is_some_and(|only| only != name) {
             continue;
         }
@@ -105,21 +119,21 @@ fn failover(cli: &Cli) -> io::Result<()> {
             "etcd" => cargo::etcd(&cli.etcd)?,
             _ => cargo::urd(cli.urd.as_deref())?,
         };
-        let outages = match cli.by {
-            By::Kill => outages(cli, &program, &root)?,
+        let outages = match by {
             By::Removal => gaps(cli, &program, &root)?,
+            By::Kill | By::Freeze | By::Stop => outages(cli, by, &program, &root)?,
         };
         let milliseconds = outages.iter().map(|outage| outage.as_secs_f64() * 1e3).collect();
         if let Some(sample) = Sample::of(milliseconds) {
-            let figures = [sample.median, sample.max, sample.min].map(figure);
-            let [median, worst, least] = figures;
-            table.row([name.into(), median, worst, least]);
+            let [median, worst, least] = [sample.median, sample.max, sample.min].map(figure);
+            table.row([format!("{}: {name}", by.fault()), median, worst, least]);
         }
     }
-    let (heartbeat, election) = (cli.heartbeat_interval, cli.election_timeout);
-    let what = if cli.by == By::Kill { "killed" } else { "removed" };
+    let flags = flags(cli);
+    let flags = if flags.is_empty() { "default timeouts".to_owned() } else { flags.join(" ") };
     println!(
-        "The leader of {members} members {what} {times} times; ticks {heartbeat}/{election} ms.\n\n{table}"
+        "The leader of {} members, {} times each; {flags}.\n\n{table}",
+        cli.members, cli.times
     );
     Ok(())
 }
@@ -145,33 +159,55 @@ fn tell(cli: &Cli, program: &Program, nth: u32, times: &[Duration]) {
     eprintln!("{}, {nth}/{}: {milliseconds:.0} ms", program.name, cli.times);
 }
 
+fn flags(cli: &Cli) -> Vec<String> {
+    let heartbeat = cli.heartbeat_interval.map(|it| format!("--heartbeat-interval={it}"));
+    let election = cli.election_timeout.map(|it| format!("--election-timeout={it}"));
+    heartbeat.into_iter().chain(election).collect()
+}
+
 fn start(cli: &Cli, program: &Program, root: &Path) -> io::Result<Cluster> {
-    let flags = [
-        format!("--heartbeat-interval={}", cli.heartbeat_interval),
-        format!("--election-timeout={}", cli.election_timeout),
-    ];
-    let flags = flags.each_ref().map(String::as_str);
+    let flags = flags(cli);
+    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     Cluster::start(program, root, cli.members as usize, &flags, Security::Plain)
 }
 
-/// The time without writes after each kill of a cluster's leader.
-fn outages(cli: &Cli, program: &Program, root: &Path) -> io::Result<Vec<Duration>> {
+/// The time without writes after each fault of a cluster's leader.
+fn outages(cli: &Cli, by: By, program: &Program, root: &Path) -> io::Result<Vec<Duration>> {
     let mut cluster = start(cli, program, root)?;
     let prober = Prober::start(&cluster.endpoints())?;
     let mut outages = Vec::new();
     for nth in 1..=cli.times {
         thread::sleep(QUIET);
-        let leader = cluster.leader()?;
-        prober.forget();
-        let killed = cluster.kill(leader)?;
-        let served = prober.first_after(killed, FAILOVER_TIMEOUT).map_err(|error| {
-            io::Error::new(error.kind(), format!("{}, kill {nth}: {error}", program.name))
+        let outage = outage(by, &mut cluster, &prober).map_err(|error| {
+            io::Error::new(error.kind(), format!("{}, round {nth}: {error}", program.name))
         })?;
-        outages.push(served - killed);
+        outages.push(outage);
         tell(cli, program, nth, &outages);
-        cluster.restart(leader)?;
     }
     drop(prober);
     cluster.stop()?;
     Ok(outages)
+}
+
+/// Ends the leadership once, and brings the member back. Returns the time without writes.
+fn outage(by: By, cluster: &mut Cluster, prober: &Prober) -> io::Result<Duration> {
+    let leader = cluster.leader()?;
+    prober.forget();
+    let begun = match by {
+        By::Kill => cluster.kill(leader)?,
+        By::Freeze => cluster.pause(leader),
+        By::Stop | By::Removal => cluster.terminate(leader)?,
+    };
+    let mut outage = prober.first_after(begun, FAILOVER_TIMEOUT)? - begun;
+    if by == By::Stop {
+        prober.first_after(Instant::now(), FAILOVER_TIMEOUT)?;
+        outage = prober.longest_gap(begun);
+    }
+    if by == By::Freeze {
+        thread::sleep(FROZEN);
+        cluster.resume(leader)?;
+    } else {
+        cluster.restart(leader)?;
+    }
+    Ok(outage)
 }

@@ -51,6 +51,7 @@ impl Check {
     }
 
     async fn run<N: Log>(self, node: &Rc<N>) -> Result<(), String> {
+        let roles = node.state().limits.roles;
         match self {
             Self::DataCorruption => match node.published().view.alarms(AlarmType::Corrupt)[..] {
                 [] => unless(damage(&**node)),
@@ -59,7 +60,10 @@ impl Check {
             Self::DiskSpace if node.published().is_disk_full => {
                 Err("the disk is full: writes are refused, reads go on".to_owned())
             }
-            Self::NonLearner if node.is_learner() => Err("not supported for learner".to_owned()),
+            Self::NonLearner if roles.is_arbiter => unless(Some(ARBITER)),
+            Self::NonLearner if node.is_learner() && !roles.learner_serves_clients => {
+                Err("not supported for learner".to_owned())
+            }
             // `DiskSpace` and `NonLearner` pass unless an arm above has failed them. `Responsive` passes by being run at all.
             Self::DiskSpace | Self::NonLearner | Self::Responsive => Ok(()),
             // A starting member is exempt: `/health?serializable=true` is a liveness probe in some manifests.
@@ -204,3 +208,5 @@ async fn find_fault<N: Log>(node: &Rc<N>, parameters: &Parameters<'_>) -> String
 
 /// The reason in a failed probe of a member that does not accept clients yet.
 pub const STARTING: &str = "the member is starting";
+/// The reason why an arbiter is not ready, and refuses the v2 API.
+pub(super) const ARBITER: &str = "an arbiter serves no clients";

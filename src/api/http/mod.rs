@@ -24,7 +24,7 @@ use crate::rpc::body::Body;
 use crate::rpc::call::Client;
 use crate::rpc::responses::{self, not_found, text};
 use crate::rpc::scope::{APART, Scope};
-use crate::rpc::status::Status;
+use crate::rpc::status::{Code, Status};
 
 /// Answers a plain HTTP request. `scope` is the kind of listener that has received it, and decides which paths are served.
 pub async fn serve<N: Node>(
@@ -76,7 +76,9 @@ async fn serve_clients<N: Node>(
         // Any `OPTIONS` request gets an empty body: a browser's CORS preflight needs only the headers.
         Response::new(Body::Whole(Bytes::new()))
     } else if limits.v2 && v2::is_ours(path) {
-        if required_auth::is_unmet(&**node) {
+        if limits.roles.is_arbiter {
+            unavailable(&Status::new(Code::Unavailable, health::ARBITER))
+        } else if required_auth::is_unmet(&**node) {
             unavailable(&required_auth::closed())
         } else if v3::migration::is_closed(&**node) {
             unavailable(&Unavailable::Incomplete.into())

@@ -87,7 +87,7 @@ async fn add<N: Log>(node: &Rc<N>, request: &Request<Bytes>, admission: &Admissi
         id: added_member_id(&peer_urls, node.unix_seconds()).0,
         peer_urls,
         is_learner: false,
-        learners_max: node.state().limits.learners,
+        learners_max: node.state().limits.roles.learners_max,
         auto_promotes: false,
         ..MemberAdd::default()
     });

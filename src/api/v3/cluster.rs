@@ -46,7 +46,7 @@ pub fn member_add<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) 
             id: added_member_id(&peer_urls, node.unix_seconds()).0,
             peer_urls,
             is_learner: request.is_learner,
-            learners_max: node.state().limits.learners,
+            learners_max: node.state().limits.roles.learners_max,
             auto_promotes: request.urd_auto_promote,
             ..MemberAdd::default()
         }))

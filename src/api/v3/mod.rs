@@ -51,7 +51,8 @@ pub fn dispatch<N: Node>(node: &Rc<N>, call: Call) {
         // gRPC reflection skips all admission checks: it needs no user, no leader and no data.
         return serve_here(node, call);
     }
-    if node.is_learner() && !is_allowed_on_learner(call.method, &call.message) {
+    if !is_allowed_in_role(&**node, &call) {
+        // At this error, etcd's newer clients repeat any call at another endpoint.
         return call.reply.fail(Unavailable::Learner.into());
     }
     if call.needs_leader && node.is_leaderless() {
@@ -167,6 +168,26 @@ fn deep_txn<N: Node>(node: &Rc<N>, message: bytes::Bytes, reply: Box<dyn Reply>)
             Err(status) => reply.fail(status),
         }
     });
+}
+
+fn is_allowed_in_role(node: &impl Node, call: &Call) -> bool {
+    let roles = node.state().limits.roles;
+    if roles.is_arbiter {
+        return is_allowed_on_arbiter(call.method);
+    }
+    roles.learner_serves_clients
+        || !node.is_learner()
+        || is_allowed_on_learner(call.method, &call.message)
+}
+
+/// Whether an arbiter serves a call: only those that an operator must send to this very member, and the login for them.
+fn is_allowed_on_arbiter(method: Method) -> bool {
+    use Method::{
+        Alarm, Authenticate, Defragment, Hash, HashKv, MemberList, MoveLeader, RepairHashKv, Scrub,
+        Snapshot, Status,
+    };
+    matches!(method, Alarm | Authenticate | MemberList | MoveLeader | Snapshot | Status)
+        || matches!(method, Defragment | Hash | HashKv | RepairHashKv | Scrub)
 }
 
 /// Whether a learner serves a call: as in etcd, only its status, snapshots and serializable reads; and Urd's service `Repair`.

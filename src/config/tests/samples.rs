@@ -93,6 +93,7 @@ fn sample_files_are_valid() {
             snapshot_count: 10_000,
             strict_reconfig_check: false,
             is_v2_open: minor <= 5,
+            is_election_timeout_given: true,
             ..Config::default()
         };
         expected.monitoring.serves_profiles = true;

@@ -5,6 +5,7 @@ mod checkpoints;
 mod clock;
 mod elections;
 mod incoming;
+mod leadership;
 mod marking;
 mod node;
 mod proposals;
@@ -23,6 +24,7 @@ use urd_wal::disk::Disk;
 use urd_wal::{CloseError, Completed, Entries, Log, Recovered};
 
 pub use self::checkpoints::LogSize;
+pub(crate) use self::leadership::Surroundings;
 pub use self::node::{Follower, Node};
 pub use self::stall::Disks;
 pub use self::state::Prepared;
@@ -38,6 +40,7 @@ use self::applying::ApplyQueue;
 use self::checkpoints::LogSinceCheckpoint;
 use self::clock::Clock;
 use self::elections::ElectionTimeout;
+use self::leadership::Leadership;
 use self::marking::Marking;
 use self::node::Stage;
 use self::removal::Removal;
@@ -72,8 +75,7 @@ pub struct Driver<D: Disk, P, R> {
     removal: Removal,
     election_timeout: ElectionTimeout,
     marking: Marking,
-    /// Id of the leader at the last [`Driver::advance`]; 0 for none.
-    last_leader: u64,
+    leadership: Leadership,
     clock: Clock,
 }
 
@@ -146,7 +148,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let (writer, committed) = (LogWriter::new(log, &hard_state), Index(hard_state.commit));
         window.set_initial_state(hard_state, conf_state);
         let config = options.raft_config(store.applied().0);
-        let node = Node { raw: RawNode::new(&config, window, &logging::logger())?, stage };
+        let node =
+            Node { raw: RawNode::new(&config, window, &logging::logger())?, stage, last_leader: 0 };
         let queue = ApplyQueue::new((node.raw.raft.raft_log.last_term(), last));
         let mut driver = Self {
             node,
@@ -162,10 +165,10 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             removal: Removal::default(),
             election_timeout: ElectionTimeout::new(options),
             marking: Marking::new(options),
-            last_leader: 0,
+            leadership: Leadership::default(),
             clock: Clock::new(options),
         };
-        driver.election_timeout.apply(&mut driver.node.raw.raft, false);
+        driver.update_election_timeout();
         Ok(driver)
     }
 
@@ -183,23 +186,16 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(())
     }
 
-    /// Starts an election if this member is the only voter: it need not wait for a timeout.
-    pub(crate) fn campaign_if_alone(&mut self) -> Result<(), Fatal> {
-        if self.node.is_alone() && !self.node.must_not_campaign(self.applied()) {
-            self.node.raw.campaign()?;
-            self.mark_term();
-        }
-        Ok(())
-    }
-
     /// Advances all timeouts by a tick. Returns the proposals that have timed out with an unknown outcome, and the reads whose
     /// read index request has timed out and must be repeated.
     pub fn tick(&mut self) -> (Vec<UnknownOutcome<P>>, Vec<R>) {
-        if !self.node.has_stopped() && !self.node.must_not_campaign(self.applied()) {
+        if !self.node.has_stopped() && !self.node.must_not_campaign() {
             self.disks.tick(&mut self.node, &self.writer, &self.clock);
             self.mark_term();
+            let members = self.state.store().members();
+            self.leadership.tick(&mut self.node, &mut self.disks, members, self.clock.now);
         }
-        self.election_timeout.apply(&mut self.node.raw.raft, self.disks.speeds.is_own_slow());
+        self.update_election_timeout();
         let Clock { now, request_timeout, read_timeout } = &mut self.clock;
         *now += 1;
         let proposals = self.pending.expire(now.saturating_sub(*request_timeout));
@@ -215,7 +211,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             return Ok(());
         }
         incoming::check_history(&message, &self.node)?;
-        if incoming::must_ignore(&message, &self.node, &self.writer, self.applied()) {
+        if incoming::must_ignore(&message, &self.node, &self.writer) {
             return Ok(());
         }
         if let Err(reason) = incoming::check_proposal(&message) {
@@ -229,7 +225,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         let stepped = self.node.raw.step(message);
         self.mark_term();
-        self.election_timeout.apply(&mut self.node.raw.raft, self.disks.speeds.is_own_slow());
+        self.update_election_timeout();
         match stepped {
             // A message of a removed member, or a proposal without a leader, is dropped. The sender's request times out.
             Ok(()) | Err(raft::Error::StepPeerNotFound | raft::Error::ProposalDropped) => Ok(()),
@@ -244,9 +240,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
     }
 
-    /// Sets the members without a connection, whose silence must not count as a slow disk. Call it before a tick.
-    pub(crate) fn set_unconnected(&mut self, members: Vec<MemberId>) {
-        self.disks.speeds.unconnected = members;
+    /// Sets the state of this member and of its peers, by which a leader chooses its successor. Call it before a tick.
+    pub(crate) fn set_surroundings(&mut self, surroundings: Surroundings) {
+        self.disks.speeds.unconnected.clone_from(&surroundings.unreached);
+        self.leadership.surroundings = surroundings;
+    }
+
+    /// The best voter for a leader that must go. `None` if none can take over, or this member does not lead.
+    pub(crate) fn successor(&self) -> Option<MemberId> {
+        self.leadership.successor(&self.node, &self.disks)
     }
 
     /// Starts a leadership transfer. raft-rs gives up after an election timeout. [`Node::leader`] shows the result.
@@ -278,8 +280,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if self.removal.may_leave(&self.node) {
             self.retention.sort_messages(self.node.leave(), &self.state, &mut output);
         }
-        let former = std::mem::replace(&mut self.last_leader, self.node.raw.raft.leader_id);
-        if former != self.last_leader && former != 0 {
+        let former = std::mem::replace(&mut self.node.last_leader, self.node.raw.raft.leader_id);
+        if former != self.node.last_leader && former != 0 {
             // Fail the unconfirmed reads, since the former leader will not respond. Proposals stay pending: the new leader has
             // their entries, or replaces them.
             output.failed_reads.extend(self.reads.take_unconfirmed());
@@ -332,7 +334,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let (held, messages): (Vec<_>, Vec<_>) =
             messages.into_iter().partition(|message| barriers.of(message).is_some());
         self.retention.sort_messages(messages, &self.state, output);
-        self.queue.extend(ready.take_committed_entries());
+        self.queue.extend(ready.take_committed_entries(), applied);
         for state in ready.take_read_states() {
             let index = Index(state.index);
             if self.reads.is_of_other_cluster(&state.request_ctx, index) {
@@ -371,7 +373,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if let Some(ready) = ready.filter(|_| !self.node.has_stopped()) {
             self.node.raw.on_persist_ready(ready);
             // Report the applied index to raft-rs now: after a snapshot is installed, there might be no further `Ready`.
-            // `Driver::tick` does not tick raft-rs while its applied index lags the store's.
+            // `Driver::tick` does not tick raft-rs while its applied index lags the snapshot's.
             self.node.report_applied(self.applied());
         }
         messages

@@ -10,7 +10,8 @@
 //!    not durable, because a sole voter leads before that.
 //! 2. New entries are added to the `window`, from which raft-rs reads them back. Hard state and entries become one write
 //!    to the log.
-//! 3. Committed entries are queued. They are durable on a quorum and in this member's log.
+//! 3. Committed entries are queued. They are durable on a quorum and in this member's log. While a write is late, the caller
+//!    may also queue those that are only durable elsewhere (`Driver::queue_undurable`).
 //! 4. `advance_append_async()` ends the `Ready`. The next one may follow while several writes are in flight.
 //! 5. Queued entries are applied in order. The caller can hold them back with `ApplyQueue::set_limit`, for example to
 //!    prefetch the pages that they need. This does not delay commits.
@@ -77,6 +78,7 @@ mod window;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use driver::Surroundings;
 pub use driver::{Disks, Driver, Follower, LogSize, LogWriter, Node, Prepared};
 pub use fatal::{Fatal, InvalidEntry};
 pub use options::{Flow, Options};

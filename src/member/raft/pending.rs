@@ -122,6 +122,10 @@ impl<P> Pending<P> {
         self.waiting.remove(&id.sequence).map(|waiting| waiting.proposal)
     }
 
+    pub(super) fn oldest(&self) -> Option<&P> {
+        self.waiting.values().next().map(|waiting| &waiting.proposal)
+    }
+
     /// Gives up on proposals made before `tick`.
     pub(super) fn expire(&mut self, tick: u64) -> Vec<UnknownOutcome<P>> {
         let mut expired = Vec::new();

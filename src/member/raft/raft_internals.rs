@@ -174,6 +174,24 @@ fn messages_of_an_earlier_leadership_stay_queued() {
     assert_eq!(leader.queued(MessageType::MsgAppend), appends);
 }
 
+/// `Driver::forget_leader` relies on this.
+#[test]
+fn a_follower_without_a_leader_grants_pre_votes_and_keeps_its_term() {
+    let mut member = Member::new(&[1, 2, 3], &[]);
+    member.step(response(MessageType::MsgHeartbeat));
+    member.save();
+    let (index, term) = FIRST;
+    let request = response(MessageType::MsgRequestPreVote);
+    let request = Message { from: 3, term: term + 1, index, log_term: term, ..request };
+    member.node.step(request.clone()).unwrap();
+    assert_eq!(member.queued(MessageType::MsgRequestPreVoteResponse), 0);
+    member.node.raft.leader_id = raft::INVALID_ID;
+    member.node.step(request).unwrap();
+    assert!(member.node.raft.msgs.iter().map(|it| it.reject).eq([false]));
+    member.step(response(MessageType::MsgHeartbeat));
+    assert_eq!((member.node.raft.term, member.node.raft.leader_id), (term, 2));
+}
+
 /// The driver writes a term's mark into the new leader's empty entry, and into the queued appends (`marking`).
 #[test]
 fn the_first_entry_of_a_term_can_be_changed_until_the_next_ready() {

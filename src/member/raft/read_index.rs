@@ -63,6 +63,11 @@ impl<R> ReadIndex<R> {
         self.confirmed.extend(readers.map(|reader| (index, reader)));
     }
 
+    pub(super) fn oldest(&self) -> Option<&R> {
+        let confirmed = self.confirmed.front().map(|(_, reader)| reader);
+        confirmed.or_else(|| self.requests.front()?.readers.first())
+    }
+
     /// Moves the reads whose read index is applied to `released`.
     pub(super) fn release(&mut self, applied: Index, released: &mut Vec<R>) {
         while let Some((_, reader)) = self.confirmed.pop_front_if(|(index, _)| *index <= applied) {

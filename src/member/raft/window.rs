@@ -82,6 +82,11 @@ impl Window {
         self.initial = RaftState::new(hard_state, conf_state);
     }
 
+    /// The index of the entry before the first one in memory.
+    pub(super) fn base_index(&self) -> u64 {
+        self.base.0
+    }
+
     /// Total size of the data of the raft entries that are kept in memory.
     pub(super) fn bytes(&self) -> usize {
         self.bytes

@@ -92,6 +92,7 @@ pub(super) async fn serve<S: Service>(
         now: None,
         has_sent: false,
         busy_poll: BusyPoll::default(),
+        welcome: Welcome::Withheld,
     };
     let end = poll_fn(|context| connection.poll(context)).await;
 
@@ -115,6 +116,16 @@ enum End {
     Failed(Failure),
 }
 
+/// How a connection began, with respect to the [shedding](Connections::set_shedding) of clients.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Welcome {
+    /// The server sheds clients, and has sent no frame yet.
+    Withheld,
+    /// The client has sent a request without waiting. A GOAWAY would only make it connect again.
+    Forced,
+    Given,
+}
+
 struct Connection<S> {
     transport: Rc<Transport>,
     control: Rc<Control>,
@@ -135,6 +146,7 @@ struct Connection<S> {
     /// Whether the current poll of the connection's task has written frames to the socket.
     has_sent: bool,
     busy_poll: BusyPoll,
+    welcome: Welcome,
 }
 
 /// The body of a non-gRPC request that is passed on as it arrives.
@@ -210,8 +222,12 @@ impl<S: Service> Connection<S> {
     }
 
     /// Adapts the connection's limits to memory pressure, and queues a due GOAWAY or keepalive PING. Runs first in each poll.
-    fn prepare(&self) {
-        let is_draining = self.control.drain.get();
+    fn prepare(&mut self) {
+        let sheds = self.connections.is_shedding() && self.scope.has_grpc();
+        if !sheds {
+            self.welcome = Welcome::Given;
+        }
+        let is_draining = self.control.drain.get() || sheds && self.welcome == Welcome::Given;
         let is_pinging = self.control.ping.take();
         let mut session = self.calls.session();
         let allowance = Allowance::at(self.connections.options().memory.level());
@@ -295,6 +311,9 @@ impl<S: Service> Connection<S> {
     }
 
     fn open(&mut self, key: usize, timeout: Option<Duration>, whole: bool) {
+        if self.welcome == Welcome::Withheld {
+            self.welcome = Welcome::Forced;
+        }
         let mut session = self.calls.session();
         let Some(stream) = session.streams.get_mut(key) else { return };
         match &mut stream.request.target {
@@ -484,6 +503,9 @@ impl<S: Service> Connection<S> {
 
     /// Sends the frames that flow control and the socket allow. Returns true if calling `send` again would send more.
     fn send(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
+        if self.welcome == Welcome::Withheld {
+            return Ok(false);
+        }
         let mut session = self.calls.session();
         session.pump();
         let expects_responses = self.requests > 0 || self.control.acks.are_held();

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_lite::future::or;
 use urd_base::limits;
@@ -54,6 +54,10 @@ impl Frontend {
                     frontend.shard.shared().placement.release(frontend.shard.id);
                 })
                 .detach();
+            }
+            ToShard::Shed(sheds) => {
+                self.connections.set_shedding(sheds);
+                self.shard.end_overdue(Instant::now());
             }
             ToShard::Drain => {
                 let frontend = Rc::clone(self);

@@ -42,7 +42,7 @@ pub fn accept_all(
     let accepting = listeners.into_iter().map(|(bound, options)| {
         let (transport, frontend) = (Rc::clone(transport), frontend.cloned());
         let port = Rc::new(PeerPort { options, transport, frontend, handshakes: Cell::new(0) });
-        runtime::spawn_local(accept(bound.listen(), move |accepted| {
+        runtime::spawn_local(accept(bound.listen(), port.options.scope, move |accepted| {
             let port = Rc::clone(&port);
             let stream = accepted.bind_to_executor();
             runtime::spawn_local(async move { port.serve(stream).await }).detach();

@@ -54,7 +54,7 @@ fn spawn(listeners: Vec<Listening>, ports: &Rc<[Port]>, shared: &Arc<Shared>) ->
     let accepting = listeners.into_iter().map(|(bound, options)| {
         let ports = Rc::clone(ports);
         let shared = Arc::clone(shared);
-        runtime::spawn_local(accept(bound.listen(), move |accepted| {
+        runtime::spawn_local(accept(bound.listen(), options.scope, move |accepted| {
             let port =
                 ports.get(shared.placement.place()).expect("invariant: every shard has a port");
             port.post(ToShard::Connection(accepted, options.clone()));

@@ -14,7 +14,7 @@ use urd_client::tls::Identity;
 use urd_config::Config;
 use urd_formats::archive::Queue;
 use urd_member::admission::DiskRecord;
-use urd_member::{Bounds, End, Member, Quota, Settings, raft};
+use urd_member::{Bounds, End, Failover, Member, Quota, Settings, raft};
 use urd_proto::etcdserverpb::Member as ProtoMember;
 use urd_runtime::{self as runtime, Task};
 use urd_store::View;
@@ -277,7 +277,13 @@ impl LogExecutor {
             election_timeout: config.election_timeout,
             strict_reconfig_check: config.strict_reconfig_check,
             promotes_learners: config.promotes_learners,
-            priority: config.leader_priority,
+            failover: Failover {
+                priority: config.leader_priority,
+                heartbeat_interval: config.heartbeat_interval,
+                silence_max: config.silence_max(),
+                sheds_clients: config.sheds_clients,
+                takes_clients: !config.is_arbiter,
+            },
             v2_history: config.v2_history,
             checkpoint_entries: config.snapshot_count,
             quota: Quota {

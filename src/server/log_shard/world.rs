@@ -11,6 +11,7 @@ use raft::eraftpb::Message;
 use urd_base::history::DiskId;
 use urd_base::ids::{MemberId, Revision};
 use urd_base::version::Version;
+use urd_member::condition::Condition;
 use urd_member::peer_request::{PeerRequest, PeerResponse};
 use urd_member::prefetch::Prefetched;
 use urd_member::published::Published;
@@ -70,6 +71,7 @@ pub struct Last {
     recorded: (bool, usize, Option<Mark>),
     /// The newest mark in the log, applied or not.
     logged_mark: Option<Mark>,
+    sheds_clients: bool,
 }
 
 impl World for ServerWorld {
@@ -141,6 +143,7 @@ impl World for ServerWorld {
                 recorded.marks.last().copied(),
             ),
             logged_mark: published.unapplied_marks.last().or(recorded.marks.last()).copied(),
+            sheds_clients: published.sheds_clients,
             leader: published.leader,
             revision: view.revision(),
             v2_index: view.v2_index(),
@@ -172,6 +175,9 @@ impl World for ServerWorld {
         shared.is_auth_enabled.store(now.auth.0, Relaxed);
         if is_migrating {
             shared.migration.update_progress(&shared.published.load().view);
+        }
+        if now.sheds_clients != last.sheds_clients {
+            self.ports.iter().for_each(|port| port.post(ToShard::Shed(now.sheds_clients)));
         }
         // Watchers are woken for a change of users or roles as well, since their user may have lost a permission.
         let has_news = (now.revision, now.auth) != (last.revision, last.auth);
@@ -232,10 +238,15 @@ impl World for ServerWorld {
     }
 
     fn connection(&self, member: MemberId) -> Option<Connection> {
-        let age = self.transport.connected_since(member)?.elapsed();
-        let (understands, priority) =
-            (self.transport.highest_version(member), self.transport.priority(member));
-        Some(Connection { age, understands, priority })
+        self.transport.connection(member)
+    }
+
+    fn is_gone(&self, member: MemberId) -> bool {
+        self.transport.is_gone(member)
+    }
+
+    fn report_condition(&self, condition: Condition) {
+        self.transport.report_condition(condition);
     }
 
     fn disk_of(&self, member: MemberId) -> Option<DiskId> {

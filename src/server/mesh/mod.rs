@@ -45,6 +45,8 @@ pub enum ToShard {
     Published,
     /// An accepted connection for the shard to serve.
     Connection(AcceptedTcpStream, ListenerOptions),
+    /// The member begins (`true`) or ceases to send its clients to other members.
+    Shed(bool),
     /// Asks the shard to finish the calls in flight, and to close its connections.
     Drain,
     /// The last step of a shutdown: the write-ahead log is closed, and the shard's executor can end.

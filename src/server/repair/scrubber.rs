@@ -55,7 +55,8 @@ impl Scrubber {
         let (state, scrubs) = (self.config.state_dir(), &self.shard.state().scrubs);
         let time = |name| fs::metadata(state.join(name)).and_then(|it| it.modified()).ok();
         if time(SCRUBBED).is_none() {
-            fs::write(state.join(SCRUBBED), "not yet\n").ok();
+            let path = state.join(SCRUBBED);
+            self.pool.run(move || fs::write(path, "not yet\n").ok()).await;
         }
         let was_scrubbed = fs::metadata(state.join(SCRUBBED)).is_ok_and(|file| file.len() == 0);
         scrubs.update(|it| {

@@ -51,6 +51,8 @@ pub(super) const REPAIRED: &str = "repaired";
 /// The subdirectory that keeps a member's old files for inspection, after its data differed from the majority's.
 const KEPT: &str = "differing";
 const RETRY: Duration = Duration::from_millis(200);
+/// The pause between two attempts doubles with each snapshot that could not be received, as on a full disk, up to this long.
+const RETRY_MAX: Duration = Duration::from_secs(60);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// Time before failed repair attempts are logged. Early failures are normal: the other members may be electing a leader.
 const WARNING_DELAY: Duration = Duration::from_secs(5);
@@ -183,7 +185,8 @@ impl Session {
         let (own, state_dir) = (self.options.member, self.config.state_dir());
         let leader_due = Instant::now() + self.config.election_timeout * LEADER_WAIT;
         let peers = RefCell::default();
-        let around = Around { own, transport, service, disk, state_dir, peers, leader_due };
+        let pause = Cell::new(RETRY);
+        let around = Around { own, transport, service, disk, state_dir, peers, leader_due, pause };
         around.set_members(&self.members);
         let mut warn_at = begun + WARNING_DELAY;
         let ended = loop {
@@ -199,7 +202,7 @@ impl Session {
                 warn_at = Instant::now() + WARNING_INTERVAL;
                 tracing::error!("the repair waits: {setback}. See docs/repair.md if that lasts");
             }
-            runtime::sleep(RETRY).await;
+            runtime::sleep(around.pause.get()).await;
             around.update_members().await;
         };
         if let (Ok(None), Some(damage)) = (&ended, damage) {
@@ -303,6 +306,8 @@ struct Around {
     peers: RefCell<Vec<MemberId>>,
     /// The deadline until which the repair waits for the other members to elect a leader.
     leader_due: Instant,
+    /// The pause before the next attempt.
+    pause: Cell<Duration>,
 }
 
 impl Around {
@@ -357,6 +362,9 @@ impl Surroundings for Around {
         let next = async || reader.next().await.map_err(|error| error.to_string());
         let arrived = snapshots::receive(self.disk.clone(), message, next, async || {}).await;
         reader.finish(arrived.as_ref().map(drop).map_err(String::clone)).await.ok();
+        if arrived.is_err() {
+            self.pause.update(|pause| (2 * pause).min(RETRY_MAX));
+        }
         arrived
     }
 

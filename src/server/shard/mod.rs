@@ -282,11 +282,17 @@ impl Shard {
     }
 
     /// Fails the requests that have timed out. A write that has timed out may still be applied.
-    fn end_overdue(self: &Rc<Self>, now: Instant) {
-        let timeout = self.shared.limits.request_timeout();
-        let is_overdue = |at: Instant| now.duration_since(at) > timeout;
-        let (waiters, reads) = self.batches.borrow_mut().take_overdue(is_overdue);
-        self.leases.end_overdue(is_overdue, Err(timeout_error(!self.is_leaderless())));
+    pub fn end_overdue(self: &Rc<Self>, now: Instant) {
+        let limits = &self.shared.limits;
+        let is_overdue = |timeout| move |at: Instant| now.duration_since(at) > timeout;
+        // The clients of a member that cannot keep up should try another one soon. Renewals of leases need no disk here.
+        let timeout = match self.shared.published.load().sheds_clients {
+            true => limits.election_timeout / 2,
+            false => limits.request_timeout(),
+        };
+        let (waiters, reads) = self.batches.borrow_mut().take_overdue(is_overdue(timeout));
+        let error = timeout_error(!self.is_leaderless());
+        self.leases.end_overdue(is_overdue(limits.request_timeout()), Err(error));
         for waiter in waiters {
             waiter.fail(Unavailable::TimedOut);
         }

@@ -17,7 +17,7 @@ use urd_proto::etcdserverpb::Member as ProtoMember;
 use urd_store::Store;
 
 use crate::api::busiest::Busiest;
-use crate::api::limits::Limits;
+use crate::api::limits::{Limits, Roles};
 use crate::api::member_report::MemberReports;
 use crate::api::samples::Samples;
 use crate::metrics::Metrics;
@@ -59,7 +59,11 @@ pub fn shared(
             watch_progress_interval: config.watch_progress_notify_interval,
             quota_bytes: config.quota_bytes,
             compresses_values: config.compress_values,
-            learners: config.max_learners,
+            roles: Roles {
+                learners_max: config.max_learners,
+                learner_serves_clients: config.learner_serves_clients,
+                is_arbiter: config.is_arbiter,
+            },
             lease_ttl_min: config.lease_ttl_min(),
             election_timeout: config.election_timeout,
             gateway: config.enable_grpc_gateway,

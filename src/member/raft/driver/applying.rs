@@ -63,7 +63,15 @@ impl ApplyQueue {
         }
     }
 
-    pub(super) fn extend(&mut self, entries: Vec<Entry>) {
+    /// The last entry that is queued or applied.
+    fn last(&self, applied: Index) -> Index {
+        self.entries.back().map_or(applied, |entry| Index(entry.index))
+    }
+
+    /// Queues committed entries, except for those that were queued before they were durable here.
+    pub(super) fn extend(&mut self, mut entries: Vec<Entry>, applied: Index) {
+        let last = self.last(applied);
+        entries.retain(|entry| entry.index > last.0);
         self.bytes += entries.iter().map(|entry| entry.data.len()).sum::<usize>();
         self.entries.extend(entries);
     }
@@ -170,6 +178,29 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// The log entry at `index`. `None` if it is already applied, or beyond the log's end.
     pub(crate) fn unapplied_entry(&self, index: Index) -> Option<&Entry> {
         self.node.raw.store().get(index.0).filter(|_| index > self.applied())
+    }
+
+    /// Whether entries are queued or applied that are not durable in this member's log.
+    pub(crate) fn is_ahead_of_disk(&self) -> bool {
+        self.queue.last(self.applied()) > self.node.durable()
+    }
+
+    /// Queues the committed entries that are not durable here yet. They are on the disks of a quorum, so no crash can lose them.
+    /// Returns whether there were any.
+    pub(crate) fn queue_undurable(&mut self) -> bool {
+        let log = &self.node.raw.raft.raft_log;
+        // Until the next `Ready`, the window may have entries that a leader has replaced.
+        let is_window_current = log.unstable.entries.is_empty() && log.unstable.snapshot.is_none();
+        if !is_window_current || self.node.stage != Stage::Member {
+            return false;
+        }
+        let applied = self.applied();
+        let indexes = self.queue.last(applied).0 + 1..=log.committed;
+        let entries: Vec<Entry> =
+            indexes.map_while(|index| self.node.raw.store().get(index).cloned()).collect();
+        let has_entries = !entries.is_empty();
+        self.queue.extend(entries, applied);
+        has_entries
     }
 
     /// Whether the next committed entry can be applied as soon as there is a work budget for it.

@@ -53,6 +53,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.since_checkpoint.size
     }
 
+    /// Whether a checkpoint may begin. It must not have entries that a crash would take from the log, nor their term.
+    pub(crate) fn is_log_as_new_as_store(&self) -> bool {
+        self.applied() <= self.node.durable() || self.writer.is_idle()
+    }
+
     /// The engine's next background job, such as a checkpoint or a merge, if one is due. All applied entries must be published.
     pub(crate) fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
         assert!(!self.store().is_applying(), "invariant: no job begins within an entry");

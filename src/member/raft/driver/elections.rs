@@ -1,10 +1,13 @@
-//! The election timeout.
+//! The election timeout, and campaigns before it has passed.
 
 use raft::{Raft, StateRole};
 use urd_base::random::SplitMix64;
+use urd_wal::disk::Disk;
 
+use super::super::fatal::Fatal;
 use super::super::options::Options;
 use super::super::window::Window;
+use super::Driver;
 
 /// Draws the election timeouts. raft-rs would use a random generator without a seed, and tests could not be repeated.
 pub(super) struct ElectionTimeout {
@@ -26,7 +29,7 @@ impl ElectionTimeout {
 
     /// Sets the election timeout, replacing the one that raft-rs draws at each change of role. A member with a slow disk or
     /// priority 0 draws from the upper half of the range, so that other members are elected first.
-    pub(super) fn apply(&mut self, raft: &mut Raft<Window>, is_disk_slow: bool) {
+    fn apply(&mut self, raft: &mut Raft<Window>, is_disk_slow: bool) {
         let role = (raft.term, raft.state, is_disk_slow);
         if self.role != role {
             self.role = role;
@@ -36,5 +39,47 @@ impl ElectionTimeout {
             self.ticks = timeout + least + extra as usize;
         }
         raft.set_randomized_election_timeout(self.ticks);
+    }
+}
+
+impl<D: Disk, P, R> Driver<D, P, R> {
+    /// Starts an election if this member is the only voter: it need not wait for a timeout.
+    pub(crate) fn campaign_if_alone(&mut self) -> Result<(), Fatal> {
+        if self.node.is_alone() && !self.node.must_not_campaign() {
+            self.node.raw.campaign()?;
+            self.mark_term();
+        }
+        Ok(())
+    }
+
+    /// Makes this follower grant pre-votes at once. Its term and its vote stay, and the leader's next message undoes it.
+    pub(crate) fn forget_leader(&mut self) {
+        assert!(self.node.may_suspect(), "invariant: only a voter with pre-votes suspects");
+        self.node.raw.raft.leader_id = raft::INVALID_ID;
+    }
+
+    /// Asks for pre-votes now, unless this member's disk is busy with a vote or stalls.
+    pub(crate) fn campaign(&mut self) -> Result<(), Fatal> {
+        let is_disk_busy = self.writer.vote_in_flight().is_some() || self.disks.write_ticks() > 0;
+        if self.node.may_suspect() && !self.node.must_not_campaign() && !is_disk_busy {
+            self.node.raw.campaign()?;
+            self.mark_term();
+            self.update_election_timeout();
+        }
+        Ok(())
+    }
+
+    /// Ends this member's request for pre-votes, so that it does not split the votes with another candidate.
+    pub(crate) fn withdraw(&mut self) {
+        let raft = &mut self.node.raw.raft;
+        if raft.state == StateRole::PreCandidate {
+            let term = raft.term;
+            raft.become_follower(term, raft::INVALID_ID);
+            self.update_election_timeout();
+        }
+    }
+
+    pub(super) fn update_election_timeout(&mut self) {
+        self.election_timeout.apply(&mut self.node.raw.raft, self.disks.speeds.is_own_slow());
     }
 }

@@ -2,7 +2,7 @@
 
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
-use urd_base::ids::{Index, MemberId};
+use urd_base::ids::MemberId;
 use urd_wal::disk::Disk;
 
 use super::super::fatal::{Fatal, InvalidEntry};
@@ -46,12 +46,7 @@ pub(super) fn check_history(message: &Message, node: &Node) -> Result<(), Fatal>
 }
 
 /// Whether `message` must be dropped: no correct member sends it, or raft-rs cannot safely handle it in its current state.
-pub(super) fn must_ignore(
-    message: &Message,
-    node: &Node,
-    writer: &LogWriter<impl Disk>,
-    applied: Index,
-) -> bool {
+pub(super) fn must_ignore(message: &Message, node: &Node, writer: &LogWriter<impl Disk>) -> bool {
     use MessageType::{
         MsgAppendResponse, MsgHeartbeatResponse, MsgPropose, MsgRequestPreVoteResponse,
         MsgRequestVoteResponse, MsgTimeoutNow,
@@ -73,12 +68,12 @@ pub(super) fn must_ignore(
         MsgRequestVoteResponse if raft.state == StateRole::Candidate => {
             is_current && node.has_undurable_entries()
         }
-        MsgRequestPreVoteResponse | MsgRequestVoteResponse => node.must_not_campaign(applied),
+        MsgRequestPreVoteResponse | MsgRequestVoteResponse => node.must_not_campaign(),
         // A forwarded proposal is valid only in the term in `log_term`: after a leader change, its sender may propose it again.
         MsgPropose => message.log_term != 0 && message.log_term != raft.term,
         // Ignore an order to campaign if raft-rs would panic: its applied index lags the store's, or this member is the only
         // voter and has entries that are not durable. Check on a leader too: a later term makes it step down and campaign.
-        MsgTimeoutNow => node.must_not_campaign(applied) || node.would_win_undurable(),
+        MsgTimeoutNow => node.must_not_campaign() || node.would_win_undurable(),
         _ => false,
     }
 }

@@ -1,5 +1,7 @@
 //! raft-rs' node, with the queries and steps that need nothing else of the driver.
 
+use std::cmp::Ordering;
+
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, RawNode, StateRole};
@@ -11,6 +13,8 @@ use crate::raft::window::Window;
 pub struct Node {
     pub(super) raw: RawNode<Window>,
     pub(super) stage: Stage,
+    /// Id of the leader at the last [`Driver::advance`](super::Driver::advance); 0 for none.
+    pub(super) last_leader: u64,
 }
 
 /// Whether this member belongs to the cluster, was removed but still runs raft, or has stopped raft.
@@ -125,14 +129,39 @@ impl Node {
             && conf.voters.iter().chain(&conf.learners).any(|member| *member == raft.id)
     }
 
-    /// Whether an election would make raft-rs panic. `applied` is the last entry in the store.
+    /// Whether an election would make raft-rs panic.
     ///
     /// - Until raft-rs knows that an installed snapshot is durable, it would look for entries that the snapshot has replaced.
     /// - A sole voter wins at once, and raft-rs requires all entries of a new leader to be durable.
-    pub(super) fn must_not_campaign(&self, applied: Index) -> bool {
+    pub(super) fn must_not_campaign(&self) -> bool {
         let raft = &self.raw.raft;
-        let is_lagging = raft.raft_log.applied < applied.0;
+        let is_lagging = raft.raft_log.applied < self.raw.store().base_index();
         is_lagging || raft.state != StateRole::Leader && self.would_win_undurable()
+    }
+
+    /// Whether this member is a voter that does not lead, and whose campaigns begin with a pre-vote.
+    pub(crate) fn may_suspect(&self) -> bool {
+        let raft = &self.raw.raft;
+        self.stage == Stage::Member
+            && raft.state != StateRole::Leader
+            && raft.pre_vote
+            && raft.promotable()
+    }
+
+    /// On a follower, the whole ticks for which the leader has sent nothing. Ticks during a stall of the disk do not count.
+    pub(crate) fn silent_ticks(&self) -> u32 {
+        u32::try_from(self.raw.raft.election_elapsed.saturating_sub(1)).unwrap_or(u32::MAX)
+    }
+
+    /// Compares the log of a member that asks for a vote with this one. A longer log is the greater one.
+    pub(crate) fn compare_log(&self, request: &Message) -> Ordering {
+        let log = &self.raw.raft.raft_log;
+        (request.log_term, request.index).cmp(&(log.last_term(), log.last_index()))
+    }
+
+    /// The last entry that is durable in this member's log.
+    pub fn durable(&self) -> Index {
+        Index(self.raw.raft.raft_log.persisted)
     }
 
     /// Whether the cluster has no other member, neither voter nor learner.
@@ -151,10 +180,9 @@ impl Node {
         self.raw.raft.state != StateRole::Leader || self.raw.raft.commit_to_current_term()
     }
 
-    /// Among the other voters that pass the filter `may`, the one with the highest match index. Recent activity breaks a tie.
-    pub(super) fn longest_log(&self, may: impl Fn(u64, &Progress) -> bool) -> Option<MemberId> {
-        let others = self.other_voters().filter(|(id, progress)| may(*id, progress));
-        others
+    /// The other voter with the highest match index. Recent activity breaks a tie.
+    fn longest_log(&self) -> Option<MemberId> {
+        self.other_voters()
             .max_by_key(|(id, progress)| (progress.matched, progress.recent_active, *id))
             .map(|(id, _)| MemberId(id))
     }
@@ -197,7 +225,7 @@ impl Node {
     }
 
     /// Reports the applied index to raft-rs, capped at raft-rs' committed and persisted indexes. The store can be ahead of those
-    /// right after a snapshot is installed.
+    /// right after a snapshot is installed, and while it is applied ahead of the disk.
     pub(super) fn report_applied(&mut self, applied: Index) {
         let log = &self.raw.raft.raft_log;
         let applied = applied.0.min(log.committed).min(log.persisted);
@@ -210,7 +238,7 @@ impl Node {
     pub(super) fn leave(&mut self) -> Vec<Message> {
         self.stage = Stage::Stopped;
         if self.raw.raft.state == StateRole::Leader
-            && let Some(successor) = self.longest_log(|_, _| true)
+            && let Some(successor) = self.longest_log()
         {
             self.raw.raft.send_timeout_now(successor.0);
             return std::mem::take(&mut self.raw.raft.msgs);

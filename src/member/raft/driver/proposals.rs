@@ -41,6 +41,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.pending.len()
     }
 
+    /// The caller's data for the oldest proposal without an outcome, and for the oldest read that waits for entries.
+    pub(crate) fn oldest_requests(&self) -> (Option<&P>, Option<&R>) {
+        (self.pending.oldest(), self.reads.oldest())
+    }
+
     /// Registers a membership change, a batch of one command, as pending. Returns the raft entry context that the leader passes
     /// to [`Driver::propose_change`]. The caller gets `proposal` back with the change's outcome, or when that stays unknown.
     pub fn register_change(&mut self, batch: &[u8], proposal: P) -> Bytes {
@@ -72,7 +77,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             return refused;
         }
         let is_own = matches!(command, Command::MemberRemove(it) if it.id == self.node.raw.raft.id);
-        if is_own && self.removal.transfers_first(&mut self.node, &self.disks) {
+        let successor = self.successor();
+        if is_own && self.removal.transfers_first(&mut self.node, successor) {
             return refused;
         }
         let Ok(data) = change.write_to_bytes() else { return refused };

@@ -7,7 +7,6 @@ use urd_store::Store;
 
 use super::super::conf_state;
 use super::node::{Node, Stage};
-use super::stall::Disks;
 
 /// Whether this member starts as removed, and raft's initial configuration. A removed member still lists itself as a voter,
 /// because peers that do not know of the removal may need its vote or its entries.
@@ -47,14 +46,14 @@ impl Removal {
     }
 
     /// Starts a leadership transfer before this leader is removed. Returns false if it must propose its own removal instead.
-    pub(super) fn transfers_first(&mut self, node: &mut Node, disks: &Disks) -> bool {
+    pub(super) fn transfers_first(&mut self, node: &mut Node, successor: Option<MemberId>) -> bool {
         let others = node.other_voters().count();
         // If a leadership transfer was already tried in this term, this leader proposes its own removal: maybe no other member
         // can lead. With two voters it keeps trying, since no third one could inform the remaining voter of the removal.
         if others == 0 || others > 1 && self.transferred_in == node.term() {
             return false;
         }
-        if let Some(successor) = disks.successor(node, |_| None) {
+        if let Some(successor) = successor {
             self.transferred_in = node.term();
             node.raw.transfer_leader(successor.0);
         }

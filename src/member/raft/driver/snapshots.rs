@@ -80,6 +80,8 @@ impl Retention {
     /// Drops old applied entries from memory, except for those that followers need to catch up after a snapshot.
     pub(super) fn shrink_window(&mut self, node: &mut Node, state: &AppliedState) {
         let applied = state.published().applied().min(state.store().applied());
+        // Entries that were applied ahead of the disk stay: raft-rs reads them until they are durable.
+        let applied = applied.min(Index(node.raw.raft.raft_log.applied));
         let (entries, bytes) = match node.is_alone() {
             true => (WINDOW_ENTRIES_MAX_ALONE, WINDOW_BYTES_MAX_ALONE),
             false => (self.entries, limits::WINDOW_BYTES_MAX),

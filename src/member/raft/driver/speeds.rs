@@ -85,16 +85,12 @@ pub(super) struct Speeds {
     /// The disk speed of each follower in the current term. Empty unless this member leads.
     followers: BTreeMap<u64, Follower>,
     term: Term,
-    /// Peers that this member has no connection to. As leader, it does not blame their missing acknowledgements on slow disks.
+    /// Peers that do not respond to pings. As leader, it does not blame their missing acknowledgements on slow disks.
     pub(super) unconnected: Vec<MemberId>,
     /// The log's last index at the previous tick.
     last_index: u64,
     /// Members with slow disks. A follower judges only its own disk, and the leader those of all members.
     pub(super) slow: Arc<[MemberId]>,
-    /// The term and the raft tick at which this member last began a leadership transfer because its disk was slow or stalled.
-    left: Option<(Term, u64)>,
-    /// How often this member has transferred leadership because of its disk.
-    pub(super) transfers: u64,
 }
 
 impl Speeds {
@@ -105,7 +101,7 @@ impl Speeds {
     /// Updates whether this member's disk and, on the leader, its followers' disks count as slow. Called at each raft tick.
     pub(super) fn observe(&mut self, node: &Node, durable: WriteNumber, write_ticks: u64) {
         let own = node.raw.raft.id;
-        let timeout = u32::try_from(node.raw.raft.election_timeout()).unwrap_or(u32::MAX / 4);
+        let timeout = election_ticks(node);
         let has_written = std::mem::replace(&mut self.durable, durable) != durable;
         let tick = match write_ticks {
             1.. => Tick::Late,
@@ -172,33 +168,19 @@ impl Speeds {
         self.followers.get(&member).is_none_or(|it| it.speed.late == 0)
     }
 
-    /// If this leader's log writes are persistently late, transfers leadership to an active voter whose writes are in time.
-    pub(super) fn leave_a_slow_disk(&mut self, node: &mut Node, now: u64) {
-        let timeout = u32::try_from(node.raw.raft.election_timeout()).unwrap_or(u32::MAX / 4);
-        if !self.own.is_late(timeout) || node.is_transferring() || !self.may_leave_disk(node, now) {
-            return;
-        }
-        let is_proven =
-            |id: u64| self.followers.get(&id).is_some_and(|it| it.speed.is_proven(timeout));
-        let successor = node.longest_log(|id, progress| progress.recent_active && is_proven(id));
-        if let Some(successor) = successor {
-            self.leave_disk_to(node, now, successor);
-        }
+    /// Whether this member's log writes are persistently late. A disk counts as slow for a while longer.
+    pub(super) fn is_own_late(&self, node: &Node) -> bool {
+        self.own.is_late(election_ticks(node))
     }
 
-    /// Whether a slow disk may cause another leadership transfer: the last one has failed, or was ten election timeouts ago. The
-    /// pause keeps leadership from flapping between members whose disks are slow in turn.
-    fn may_leave_disk(&self, node: &Node, now: u64) -> bool {
-        let pause = 10 * node.raw.raft.election_timeout() as u64;
-        self.left.is_none_or(|(term, tick)| term == node.term() || now >= tick + pause)
+    /// Whether the follower `member` has shown by several writes that its disk is fast.
+    pub(super) fn is_proven(&self, member: u64, node: &Node) -> bool {
+        self.followers.get(&member).is_some_and(|it| it.speed.is_proven(election_ticks(node)))
     }
+}
 
-    pub(super) fn leave_disk_to(&mut self, node: &mut Node, now: u64, successor: MemberId) {
-        tracing::warn!(%successor, "transferring leadership: this member's disk is slow");
-        self.left = Some((node.term(), now));
-        self.transfers += 1;
-        node.raw.transfer_leader(successor.0);
-    }
+fn election_ticks(node: &Node) -> u32 {
+    u32::try_from(node.raw.raft.election_timeout()).unwrap_or(u32::MAX / 4)
 }
 
 #[cfg(test)]

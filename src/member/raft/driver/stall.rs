@@ -10,12 +10,12 @@
 //! without waiting for the stuck write ([`Disks::is_stuck`]), at least an empty one. With the default timeouts, another
 //! member leads within an election timeout after the stall began.
 //!
-//! A disk that is slow without being stuck is handled by [`speeds`](super::speeds).
+//! [`speeds`](super::speeds) measures disks that are slow without being stuck, and [`leadership`](super::leadership) transfers.
 
 use std::sync::Arc;
 
-use raft::StateRole;
 use raft::eraftpb::Entry;
+use raft::{Progress, StateRole};
 use urd_base::ids::{Index, MemberId};
 use urd_wal::WriteNumber;
 use urd_wal::disk::Disk;
@@ -24,12 +24,14 @@ use super::clock::Clock;
 use super::node::Node;
 use super::speeds::Speeds;
 use super::writes::LogWriter;
+use crate::condition::DiskState;
 
 /// Tracks how promptly this member and its followers write their logs, to detect slow and stuck disks.
 #[derive(Debug, Default)]
 pub struct Disks {
     oldest_write: OldestWrite,
     pub(super) speeds: Speeds,
+    pub(super) transfers: u64,
 }
 
 /// The oldest WAL write that was in flight at the last raft tick, tracked to detect a stuck disk.
@@ -40,8 +42,6 @@ struct OldestWrite {
     ticks: u64,
     /// The log's last index when the oldest unfinished WAL write had taken half an election timeout. `None` until then.
     stuck_at: Option<Index>,
-    /// Whether the last tick found a voter with a working disk to which leadership could be transferred.
-    had_successor: bool,
 }
 
 impl Disks {
@@ -68,25 +68,44 @@ impl Disks {
 
     /// How often this member has transferred leadership because of its disk.
     pub fn transfers(&self) -> u64 {
-        self.speeds.transfers
+        self.transfers
     }
 
-    /// The best target for a leadership transfer: the active voter with the highest priority, and then the longest log. One with
-    /// a slow disk is the last choice. `None` if no other voter is active, or this member does not lead.
-    pub(crate) fn successor(
+    /// The state of this member's disk, for its peers.
+    pub(crate) fn state(&self) -> DiskState {
+        if self.is_stuck() {
+            DiskState::Stuck
+        } else if self.speeds.is_own_slow() {
+            DiskState::Slow
+        } else {
+            DiskState::Fast
+        }
+    }
+
+    /// The state of this leader's disk. A slow one that has begun to recover is no reason to give up leadership.
+    pub(super) fn state_as_leader(&self, node: &Node) -> DiskState {
+        match self.state() {
+            DiskState::Slow if !self.speeds.is_own_late(node) => DiskState::Fast,
+            state => state,
+        }
+    }
+
+    /// The state of a follower's disk, by its acknowledgements. It counts as no better than the leader's until they prove that.
+    pub(super) fn state_of_follower(
         &self,
+        id: MemberId,
+        progress: &Progress,
         node: &Node,
-        priority: impl Fn(MemberId) -> Option<u32>,
-    ) -> Option<MemberId> {
-        let active = node.other_voters().filter(|(_, progress)| progress.recent_active);
-        let active = active.map(|(id, progress)| (MemberId(id), progress.matched));
-        let best =
-            active.max_by_key(|&(id, matched)| (self.is_fast(id), priority(id), matched, id));
-        best.map(|(id, _)| id).filter(|_| node.raw.raft.state == StateRole::Leader)
+    ) -> DiskState {
+        let is_better = match self.oldest_write.stuck_at {
+            Some(stuck_at) => progress.matched > stuck_at.0 && self.speeds.is_in_time(id.0),
+            None => self.speeds.is_proven(id.0, node),
+        };
+        let measured = if self.is_fast(id) { DiskState::Fast } else { DiskState::Slow };
+        if is_better { measured } else { measured.max(self.state_as_leader(node)) }
     }
 
-    /// Ticks raft-rs, unless a WAL write stalls. During a stall a leader only sends heartbeats, and transfers leadership if the
-    /// stall lasts and a follower's disk works.
+    /// Ticks raft-rs, unless a WAL write stalls. During a stall a leader only sends heartbeats.
     pub(super) fn tick(&mut self, node: &mut Node, writer: &LogWriter<impl Disk>, clock: &Clock) {
         self.observe_oldest_write(node, writer);
         let stalls = (1..clock.request_timeout).contains(&self.oldest_write.ticks);
@@ -96,8 +115,6 @@ impl Disks {
             node.raw.ping();
         }
         self.speeds.observe(node, writer.durable(), self.oldest_write.ticks);
-        self.leave_a_stuck_disk(node, clock.now);
-        self.speeds.leave_a_slow_disk(node, clock.now);
     }
 
     fn observe_oldest_write(&mut self, node: &mut Node, writer: &LogWriter<impl Disk>) {
@@ -112,24 +129,6 @@ impl Disks {
         if stuck_at.is_none() && 2 * *ticks >= node.raw.raft.election_timeout() as u64 {
             *stuck_at = Some(node.last_index());
             test_other_disks(node, writer);
-        }
-    }
-
-    /// Transfers leadership if this leader's disk is stuck: it cannot serve, but its heartbeats prevent an election. Requires a
-    /// follower with a working disk on two ticks in a row. Otherwise a shared disk that recovers, and completes a follower's
-    /// write just before the leader's, would cause a needless transfer.
-    fn leave_a_stuck_disk(&mut self, node: &mut Node, now: u64) {
-        let Some(stuck_at) = self.oldest_write.stuck_at else { return };
-        if node.raw.raft.state != StateRole::Leader || node.is_transferring() {
-            return;
-        }
-        let successor = node.longest_log(|id, progress| {
-            progress.recent_active && progress.matched > stuck_at.0 && self.speeds.is_in_time(id)
-        });
-        let had_successor =
-            std::mem::replace(&mut self.oldest_write.had_successor, successor.is_some());
-        if let Some(successor) = successor.filter(|_| had_successor) {
-            self.speeds.leave_disk_to(node, now, successor);
         }
     }
 }

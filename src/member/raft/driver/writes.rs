@@ -93,7 +93,7 @@ impl<D: Disk> LogWriter<D> {
     }
 
     /// The oldest write in flight.
-    pub(super) fn oldest(&self) -> Option<WriteNumber> {
+    pub(crate) fn oldest(&self) -> Option<WriteNumber> {
         self.in_flight.front().map(|it| it.write)
     }
 

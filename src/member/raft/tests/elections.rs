@@ -413,12 +413,19 @@ fn a_leader_with_a_slow_disk_hands_over_once() {
 /// Three members with full disks, led by member 1.
 fn full() -> Group {
     let mut group = led_by_1_of(3);
+    // From this version on, a leader's first entry has a mark.
+    group.raise_version(1);
+    group.settle();
     for id in 1..=3 {
         group.fill_disk(id);
     }
     let value = "v".repeat(500);
     while (1..=3).all(|id| group.driver(id).writer().has_space(1, 2 * value.len())) {
         group.put(1, "a", &value);
+        group.deliver(0, 0, 1000);
+    }
+    while group.driver(1).writer().has_space(1, 50) {
+        group.put(1, "a", "1");
         group.deliver(0, 0, 1000);
     }
     group

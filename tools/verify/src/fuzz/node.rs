@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use urd::api::limits::Limits;
+use urd::api::limits::{Limits, Roles};
 use urd::api::member_report::Reported;
 use urd::api::node::{Leader, Log, State, Tasks, Upkeep, V2Response, Watching};
 use urd::api::read::Read;
@@ -73,7 +73,7 @@ impl Member {
             watch_progress_interval: Duration::from_secs(600),
             quota_bytes: 1 << 30,
             compresses_values: true,
-            learners: 1,
+            roles: Roles { learners_max: 1, learner_serves_clients: false, is_arbiter: false },
             lease_ttl_min: 2,
             election_timeout: Duration::from_secs(1),
             v2: true,

@@ -1,6 +1,8 @@
 //! The cluster: members, links, clients and operators share one clock, and one event happens after another.
 
 mod ending;
+mod event;
+mod failover;
 mod injection;
 mod operator;
 mod operator_progress;
@@ -21,6 +23,7 @@ use urd_proto::etcdserverpb::Member as Record;
 use urd_store::View;
 use urd_store::lease::LeaseChange;
 
+use self::event::Event;
 use self::operator_progress::Operator;
 use super::access::{self, Judge};
 use super::admin::{self, Admin};
@@ -37,89 +40,7 @@ use super::sites::{Site, Sites};
 use super::truth::Truth;
 use super::versions::Program;
 use super::watchers::Watchers;
-use super::world::{Effects, PeerCall, PeerReply, Sent};
-
-enum Event {
-    /// A heartbeat interval of a member has passed.
-    Tick {
-        member: u64,
-        life: u64,
-    },
-    /// A message arrives, perhaps with a snapshot. Its sender runs `program`.
-    Message {
-        message: Message,
-        program: Program,
-        state: Option<View>,
-    },
-    /// The sender of a snapshot gets its outcome.
-    Verdict {
-        sent: Sent,
-        to: u64,
-        is_taken: bool,
-    },
-    /// A request of a member arrives at another one.
-    PeerCall {
-        from: u64,
-        call: PeerCall,
-    },
-    /// The response arrives; or the request has timed out.
-    PeerReply {
-        to: u64,
-        number: u64,
-        reply: Option<PeerReply>,
-    },
-    /// A member's message was refused because the member was removed.
-    Refused {
-        member: u64,
-    },
-    /// A job of a member takes its next step.
-    Disk {
-        member: u64,
-        life: u64,
-        job: u64,
-    },
-    /// The repair of a member takes its next step.
-    Repair {
-        member: u64,
-        life: u64,
-    },
-    /// A member runs a pass.
-    Pass {
-        member: u64,
-        life: u64,
-    },
-    Start {
-        member: u64,
-    },
-    /// A client sends its next request.
-    Ask {
-        client: u32,
-    },
-    Call {
-        member: u64,
-        call: CallId,
-        what: Call,
-    },
-    /// A response arrives at its client, or `None` if it was lost.
-    Reply {
-        call: CallId,
-        reply: Option<Reply>,
-    },
-    /// A fault is injected.
-    Fault,
-    /// A disk works again.
-    Mend {
-        member: u64,
-        life: u64,
-    },
-    /// A member led when its disk stalled. Another one must lead now.
-    LeadAgain {
-        member: u64,
-        since: Time,
-    },
-    /// The operator looks at the cluster.
-    Admin,
-}
+use super::world::{Effects, Sent};
 
 pub(super) struct Cluster {
     settings: Rc<Settings>,
@@ -148,6 +69,8 @@ pub(super) struct Cluster {
     is_calm: bool,
     /// The operator disarms alarms from then on.
     alarms_until: Time,
+    /// No outage begins before this time.
+    next_outage: Time,
     starts: u64,
     states_taken: u64,
     /// Number of terms that had a leader before the faults ended.
@@ -179,6 +102,7 @@ impl Cluster {
             counts: Counts::new(),
             is_calm: false,
             alarms_until: 0,
+            next_outage: 0,
             starts: 0,
             states_taken: 0,
             leaders: 0,
@@ -253,6 +177,8 @@ impl Cluster {
                 Ok(())
             }
             Event::LeadAgain { member, since } => self.lead_again(member, since),
+            Event::Reset { gone, at } => self.change(at, |process| process.lose_peer(gone)),
+            Event::OutageOver { leader, since } => self.end_outage(leader, since),
             Event::Admin => self.administer(),
             Event::Pass { .. } => Ok(()),
         }
@@ -279,6 +205,7 @@ impl Cluster {
             return Ok(());
         }
         self.after(tick, Event::Tick { member: id, life });
+        self.ping(id);
         let is_busy = !self.is_calm;
         if let Some(process) = self.process(id) {
             process.tick(is_busy);
@@ -665,7 +592,11 @@ impl Cluster {
     fn lose(&mut self, id: u64, loss: Loss) {
         let Some(member) = self.members.get_mut(&id) else { return };
         let unreported = member.process.as_ref().map(Process::unreported);
+        let resets = matches!(loss, Loss::Kill);
         member.lose(loss, &self.settings, &mut self.rng);
+        if resets {
+            self.reset_connections(id);
+        }
         self.break_transfers(id, unreported);
         self.report_transfers(id);
         self.watchers.leave(id);

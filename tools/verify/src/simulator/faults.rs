@@ -31,6 +31,8 @@ pub enum Fault {
     Replace,
     Defragment,
     Stop,
+    Suspect,
+    Outage,
     /// A process is killed right after it votes; see [`Faults::votes`].
     Vote,
     /// No fault: a member has ended a repair.
@@ -68,6 +70,8 @@ impl Faults {
             (Fault::Stall, self.stall),
             (Fault::StallLeader, self.stall_leader),
             (Fault::DamageAll, self.damage_all),
+            (Fault::Suspect, self.suspect),
+            (Fault::Outage, self.outage.is_some().into()),
         ];
         let sum: u32 = weights.iter().map(|(_, weight)| weight).sum();
         let mut at = rng.u32(0..sum.max(1));

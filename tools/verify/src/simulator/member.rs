@@ -207,8 +207,9 @@ impl Member {
             None => Start::Lost,
             Some(Err(reason)) => Start::Refused(reason),
             Some(Ok((driver, entries))) => {
-                let program =
-                    choose(self.id, self.life, self.is_raised || settings.users, settings.seed);
+                let is_newest =
+                    self.is_raised || settings.users || settings.faults.outage.is_some();
+                let program = choose(self.id, self.life, is_newest, settings.seed);
                 let (program, files) = ((program, now), self.disk.clone());
                 let shared = (settings, &self.sites);
                 match Process::new(self.id, shared, (driver, entries), files, program, rng) {

@@ -10,6 +10,7 @@
 //! - in the responses to each watcher ([`crate::checkers::watching`]);
 //! - in the permissions of users, against the users and roles in the log ([`access`]), in a third of the seeds;
 //! - at each step: members have equal data at equal indexes, a term has one leader, and no lease expires early;
+//! - in some scenarios: after a fault of the leader, all members have another one in time;
 //! - at each start: a member starts with the data of its disk. One whose files were damaged or removed repairs them. If all
 //!   members were damaged, the cluster may stop; then it gets the sound files back. A member whose disk has reported writes as
 //!   durable and lost them is replaced: that member may lose data, the cluster may not.
@@ -55,7 +56,7 @@ use urd_proto::mvccpb::Event;
 use crate::checkers::history::Operation;
 
 pub use self::faults::{Counts, Fault};
-pub use self::settings::{Canary, Faults, Links, Settings, Space, Time};
+pub use self::settings::{Canary, Faults, Links, Outage, Settings, Space, Time};
 pub use self::sites::Site;
 
 /// The result of a run, or the sum of many.

@@ -12,6 +12,7 @@ use urd_base::history::DiskId;
 use urd_base::ids::MemberId;
 use urd_base::version::Feature;
 use urd_base::version::{FIRST, Version};
+use urd_member::condition::Condition;
 use urd_member::defragmentation::Requests;
 use urd_member::published::Published;
 use urd_member::{
@@ -115,6 +116,7 @@ impl Process {
             sizes: driver.statistics(),
             is_disk_full: false,
             slow_disks: Arc::default(),
+            sheds_clients: false,
             unapplied_marks: driver.unapplied_marks(),
         };
         let view = published.view.clone();
@@ -330,6 +332,28 @@ impl Process {
         Ok(())
     }
 
+    /// The condition that this member reports. An earlier release reports none.
+    pub(super) fn condition(&self) -> Option<Condition> {
+        let reports = self.member.settings().understands.has(Feature::Histories);
+        if reports { self.world().peers.borrow().own } else { None }
+    }
+
+    /// The member `from` has responded to a ping.
+    pub(super) fn take_pong(&mut self, from: u64, program: Program, condition: Option<Condition>) {
+        self.world().record_version(from, program.understands);
+        let mut peers = self.world().peers.borrow_mut();
+        peers.pongs.insert(from, self.world().now.get());
+        peers.gone.remove(&from);
+        peers.conditions.remove(&from);
+        peers.conditions.extend(condition.map(|condition| (from, condition)));
+    }
+
+    /// The connection to `peer` was reset, and the next one refused.
+    pub(super) fn lose_peer(&mut self, peer: u64) {
+        self.world().peers.borrow_mut().gone.insert(peer);
+        self.push_peer(PeerEvent::Unreachable(MemberId(peer)));
+    }
+
     pub(super) fn push_peer(&mut self, event: PeerEvent) {
         self.events.push(Event::Peer(event));
     }
@@ -416,7 +440,13 @@ fn member_settings(
         election_timeout,
         strict_reconfig_check: true,
         promotes_learners: false,
-        priority: settings.priority(id),
+        failover: member::Failover {
+            priority: settings.priority(id),
+            heartbeat_interval: tick,
+            silence_max: if settings.has_given_timeout() { election_timeout } else { 3 * tick },
+            sheds_clients: true,
+            takes_clients: true,
+        },
         v2_history: settings.space.v2_history,
         checkpoint_entries: if is_due { 1 } else { settings.checkpoint_entries },
         quota: member::Quota {
@@ -434,7 +464,7 @@ fn member_settings(
             apply_work: settings.apply_work(),
             // Entries that other threads prepare alternate with smaller ones.
             prepared_bytes: 48,
-            ..member::Bounds::default()
+            heap_bytes: settings.heap_bytes(),
         },
     }
 }

@@ -3,7 +3,7 @@
 //! The names of etcd's bugs begin with the number of the report. Two of them, 18055 and 20271, replaced a file during another
 //! replacement or a defragmentation. Urd does one of these at a time, and runs the scenarios all the same.
 
-use super::settings::{Faults, Links, MILLISECOND, Settings, Space};
+use super::settings::{Faults, Links, MILLISECOND, Outage, Settings, Space};
 use super::sites;
 
 /// A named scenario.
@@ -159,6 +159,12 @@ pub const ALL: &[Scenario] = &[
         (settings.links.delay_min, settings.links.delay_max) = (100, 1000);
         settings.window_entries = 1000;
     }),
+    Scenario::new("the-leader-is-killed", |settings| outage(settings, Outage::Killed)),
+    Scenario::new("the-leader-is-frozen", |settings| outage(settings, Outage::Frozen)),
+    Scenario::new("the-leader-is-deaf", |settings| outage(settings, Outage::Deaf)),
+    Scenario::new("the-leader-is-cut-from-a-follower", |settings| {
+        outage(settings, Outage::CutFromOne);
+    }),
     Scenario::new("the-space-is-used-up", |settings| {
         busy(settings);
         (settings.faults.no_space, settings.faults.kill, settings.faults.transfer) = (10, 3, 3);
@@ -185,4 +191,22 @@ pub const ALL: &[Scenario] = &[
 /// Many clients with little time between two requests.
 fn busy(settings: &mut Settings) {
     (settings.clients, settings.think) = (10, 2 * MILLISECOND);
+}
+
+/// Three or five members with the default timeouts, near each other and with fast disks.
+fn outage(settings: &mut Settings, outage: Outage) {
+    settings.members = if settings.seed.is_multiple_of(2) { 3 } else { 5 };
+    settings.tick = 100 * MILLISECOND;
+    settings.election_ticks = 10;
+    settings.pre_vote = true;
+    settings.patience = 70 * settings.tick;
+    settings.duration = 300 * settings.tick;
+    settings.disk_delay = 200;
+    settings.disk_polls = 1;
+    settings.segment_bytes = 1 << 20;
+    settings.window_entries = 1000;
+    settings.links.delay_min = 100;
+    settings.links.delay_max = 500;
+    settings.faults.outage = Some(outage);
+    settings.faults.interval = 10 * settings.tick;
 }

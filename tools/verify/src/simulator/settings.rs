@@ -115,10 +115,25 @@ pub struct Faults {
     pub defragment: u32,
     /// A process gets SIGTERM.
     pub stop: u32,
+    /// Some members lose their connections to the leader, although it runs.
+    pub suspect: u32,
+    /// A fault of the leader, after which all members with a sound machine must be led again in time.
+    pub outage: Option<Outage>,
     /// Votes after which the voter is killed at once, of a hundred.
     pub votes: u32,
     /// Whether a lost process restarts within a millisecond.
     pub back_at_once: bool,
+}
+
+/// A fault of the leader whose pause is bounded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outage {
+    Killed,
+    Frozen,
+    /// The leader sends, but receives nothing.
+    Deaf,
+    /// The leader receives nothing from one follower, nor that from the leader.
+    CutFromOne,
 }
 
 #[derive(Clone, Debug)]
@@ -213,6 +228,17 @@ impl Settings {
         *pick(&mut Rng::with_seed(self.seed ^ 0x0051_1ce5), &[600, 3000, 4 << 20, 4 << 20])
     }
 
+    /// Memory of unwritten changes after which a checkpoint begins. With the lower value, members wait for their checkpoints.
+    pub(super) fn heap_bytes(&self) -> u64 {
+        let is_small = self.seed % 8 == 5 && self.faults.kill > 0 && self.canary.is_none();
+        if is_small { 16 << 10 } else { urd_base::limits::CHECKPOINT_HEAP_BYTES }
+    }
+
+    /// Whether the members have `--election-timeout`, and so tolerate a longer silence.
+    pub(super) fn has_given_timeout(&self) -> bool {
+        self.seed % 5 == 4 && self.faults.outage.is_none()
+    }
+
     /// A member's `--leader-priority`. They differ in a quarter of the runs with several kinds of faults.
     pub(super) fn priority(&self, member: u64) -> u32 {
         let differ = self.seed % 4 == 3 && self.faults.kill > 0 && self.canary.is_none();
@@ -258,6 +284,7 @@ impl Settings {
             settings.users = rng.u32(0..3) == 0;
         }
         settings.faults.stall_leader = Rng::with_seed(!seed).u32(0..4);
+        settings.faults.suspect = if canary.is_none() { (seed % 7) as u32 } else { 0 };
         settings.faults.damage_all =
             if canary.is_none() { (seed % 5).saturating_sub(2) as u32 } else { 0 };
         settings.segment_bytes = settings.segment_bytes.max(SEGMENT_BYTES_MIN);
@@ -376,6 +403,8 @@ impl Faults {
             replace: weight(),
             defragment: weight(),
             stop: weight(),
+            suspect: 0,
+            outage: None,
             votes: weight() * 2,
             back_at_once: false,
             interval: if rng.u32(0..12) == 0 { 0 } else { tick * rng.u64(2..30) },

@@ -82,6 +82,19 @@ fn a_leader_whose_disk_stalls_hands_over() {
     assert!(report.leaders <= stalls + 2, "{report:?}");
 }
 
+/// The cluster checks itself that the pauses are short.
+#[test]
+fn members_have_another_leader_soon_after_an_outage() {
+    for scenario in scenarios::ALL.iter().filter(|it| it.name.starts_with("the-leader-is-")) {
+        let name = scenario.name;
+        for seed in 0..2 {
+            let report = run(scenario.settings(seed)).unwrap_or_else(|it| panic!("{name}: {it}"));
+            let outages = report.faults[&Fault::Outage];
+            assert!(outages > 1 && report.leaders <= outages + 2, "{name}: {report:?}");
+        }
+    }
+}
+
 #[test]
 fn a_seed_gives_the_same_run_every_time() {
     let run = || run(Settings::of(7, None)).expect("nothing is violated");

@@ -1,7 +1,7 @@
 //! The member's world in the simulator: what the member wants is kept as [`Effects`] until the cluster acts on them.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -12,6 +12,7 @@ use raft::eraftpb::Message;
 use urd_base::history::DiskId;
 use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::version::Version;
+use urd_member::condition::Condition;
 use urd_member::peer_request::{Kind, PeerRequest, PeerResponse};
 use urd_member::prefetch::Prefetched;
 use urd_member::published::Published;
@@ -111,6 +112,14 @@ pub(super) struct Peers {
     /// Versions of the members that have sent a message, and when each sent its last.
     versions: BTreeMap<u64, (Version, Instant)>,
     pub(super) disks: BTreeMap<MemberId, DiskId>,
+    /// When each peer has last responded to a ping. Without pings, as in the disasters, any message counts.
+    pub(super) pongs: BTreeMap<u64, Instant>,
+    /// The last report of each peer.
+    pub(super) conditions: BTreeMap<u64, Condition>,
+    /// The peers that have reset their connections, and have not responded to a ping since.
+    pub(super) gone: BTreeSet<u64>,
+    /// This member's last report.
+    pub(super) own: Option<Condition>,
 }
 
 /// Requests between members that have no response yet.
@@ -299,11 +308,25 @@ impl World for SimulatedWorld {
         let ticks = 2 * self.settings.election_ticks as u64;
         let is_connected = silence < Duration::from_micros(ticks * self.settings.tick);
         let age = Duration::from_secs(10);
+        let last_pong = self.peers.borrow().pongs.get(&member.0).copied();
         is_connected.then_some(Connection {
             age,
             understands: Some(version),
             priority: self.settings.priority(member.0),
+            silence: last_pong.map_or(silence, |last| self.now.get().duration_since(last)),
+            round_trip: Duration::from_micros(
+                self.settings.links.delay_min + self.settings.links.delay_max,
+            ),
+            condition: self.peers.borrow().conditions.get(&member.0).copied(),
         })
+    }
+
+    fn is_gone(&self, member: MemberId) -> bool {
+        self.peers.borrow().gone.contains(&member.0)
+    }
+
+    fn report_condition(&self, condition: Condition) {
+        self.peers.borrow_mut().own = Some(condition);
     }
 
     fn disk_of(&self, member: MemberId) -> Option<DiskId> {

@@ -31,7 +31,7 @@ roll_back 2
 start_members 12
 put 1 other
 start_members 0
-eventually logs 0 'have applied different entries' && eventually logs 1 'have applied different entries' ||
+eventually logs 0 'have different entries' && eventually logs 1 'have different entries' ||
     wrong "the fork is not noticed: $(last_words "$T/m0.log")"
 are_ready 0 && wrong "the member with the other entries is ready"
 reads 1 other || wrong "the majority is disturbed"

@@ -78,11 +78,13 @@ pair() {
 # Starts member N (0 to 2) of a cluster of three, with more arguments if given. Its data are in $T/mN, its log is $T/mN.log,
 # its client port is $C + 10 N, and its metrics port is 2 above that.
 THREE="m0=http://127.0.0.1:$P,m1=http://127.0.0.1:$((P + 10)),m2=http://127.0.0.1:$((P + 20))"
+# With the flag in $PATIENT, followers do not suspect a leader that a busy machine has silenced for less than a second.
+PATIENT=--election-timeout=1000
 one_of_three() {
     local c="http://127.0.0.1:$((C + 10 * $1))" p="http://127.0.0.1:$((P + 10 * $1))"
     "$URD" --name "m$1" --data-dir "$T/m$1" --listen-client-urls "$c" --advertise-client-urls "$c" --listen-peer-urls "$p" \
         --initial-advertise-peer-urls "$p" --initial-cluster "$THREE" --listen-metrics-urls "http://127.0.0.1:$((C + 10 * $1 + 2))" \
-        "${@:2}" >>"$T/m$1.log" 2>&1 &
+        $PATIENT "${@:2}" >>"$T/m$1.log" 2>&1 &
     pid=$!
     pids+=("$pid")
 }
@@ -115,6 +117,15 @@ start_members() {
         pid_of[n]=$pid
     done
 }
+# Whether member N of the three leads.
+is_leader() { metric "$1" etcd_server_is_leader | grep -q ' 1$'; }
+# Makes member N of the three the leader.
+elect() {
+    local all=127.0.0.1:$C,127.0.0.1:$((C + 10)),127.0.0.1:$((C + 20)) id
+    id=$(at "$1" member list | awk -F ', ' -v name="m$1" '$3 == name { print $1 }')
+    is_leader "$1" || ETCDCTL_ENDPOINTS=$all "$(dirname "$URD")/urdctl" move-leader "$id"
+    is_leader "$1"
+} >/dev/null 2>&1
 # Ends these members of the three with the signal in the first argument.
 end_members() {
     local n

@@ -140,7 +140,10 @@ fn main() -> ExitCode {
     if arguments.disasters {
         return disasters::run(seeds, arguments.bug, arguments.threads());
     }
+    run_clusters(&arguments, plan)
+}
 
+fn run_clusters(arguments: &Arguments, plan: Plan) -> ExitCode {
     let begin = Instant::now();
     let shared = Shared {
         next: AtomicU64::new(arguments.seed),

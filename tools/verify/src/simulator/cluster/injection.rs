@@ -37,7 +37,7 @@ impl Cluster {
         self.work(id)
     }
 
-    fn running(&self) -> Vec<u64> {
+    pub(super) fn running(&self) -> Vec<u64> {
         let running = self.members.iter().filter(|(_, member)| member.process.is_some());
         running.map(|(id, _)| *id).collect()
     }
@@ -63,6 +63,8 @@ impl Cluster {
                 let factor = self.rng.u64(2..200);
                 self.members.get_mut(&id).into_iter().for_each(|it| it.slow = (factor, until));
             }
+            Fault::Suspect => return self.suspect_leader(),
+            Fault::Outage => return self.begin_outage(),
             Fault::Stall => return self.stall(),
             Fault::StallLeader => return self.stall_leader(),
             Fault::Full | Fault::Fail => self.break_disk(fault, id, until),

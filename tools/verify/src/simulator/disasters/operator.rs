@@ -8,7 +8,6 @@ use urd_store::command::{Command, MemberAdd};
 use super::checks::{Check, Violation};
 use super::directory::Directory;
 use super::faults::exchange;
-use super::history::describe;
 use super::site::{Site, State, TICK};
 use super::steps;
 
@@ -132,4 +131,8 @@ fn is_ready_within(site: &mut Site, steps: u64) -> Result<bool, Violation> {
         }
     }
     Ok(false)
+}
+
+fn describe(site: &Site) -> String {
+    site.machines.iter().map(|machine| format!("\n  {}", machine.describe())).collect()
 }

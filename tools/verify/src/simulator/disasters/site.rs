@@ -87,6 +87,26 @@ impl Machine {
         }
     }
 
+    pub(super) fn describe(&self) -> String {
+        match &self.state {
+            State::Down(_) => format!("down, refused as {:?}", self.refused_as),
+            State::Starting(starting) => format!("starting: {:?}", starting.step),
+            State::Running(running) => {
+                let view = &running.process.view;
+                let node = running.process.driver().node();
+                format!(
+                    "{:?} in term {}, led by {:?}, has applied {} of {}, with {:?}",
+                    self.id(),
+                    node.term(),
+                    node.leader(),
+                    view.applied(),
+                    node.last_index(),
+                    view.members().conf()
+                )
+            }
+        }
+    }
+
     pub(super) fn id(&self) -> Option<MemberId> {
         Some(self.directory.membership.as_ref()?.identity.member)
     }

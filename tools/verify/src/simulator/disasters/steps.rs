@@ -26,7 +26,7 @@ pub(super) fn step(site: &mut Site) -> Result<(), Violation> {
         }
     }
     if let Some(history) = &mut site.history {
-        history.observe(site.now, &site.machines);
+        history.observe(site.now, site.machines.iter().map(Machine::describe).collect());
     }
     Ok(())
 }
@@ -61,7 +61,10 @@ fn run(site: &mut Site, machine: usize) -> Result<(), Violation> {
     jobs.append(&mut effects.jobs);
     for view in effects.views.drain(..) {
         directory.record.iter_mut().for_each(|record| record.learn(view.members().recorded()));
-        site.checks.publish(&mut directory.hashes, &view)?;
+        // A member with a late write may publish entries that are not in its directory.
+        if view.applied() <= process.driver().node().durable() {
+            site.checks.publish(&mut directory.hashes, &view)?;
+        }
     }
     links::send(site, machine, effects);
     for (call, reply) in results.replies {

@@ -6,7 +6,7 @@ use tokio_stream::StreamExt;
 use urd_proto::etcdserverpb as pb;
 
 use super::load::Load;
-use crate::harness::{Client, Cluster, Program, get_request, in_network, put_request};
+use crate::harness::{Client, Cluster, Program, get_request, in_network, only_urd, put_request};
 
 fn run(body: impl Future<Output = ()>) {
     let runtime =
@@ -97,6 +97,25 @@ fn links_cut_in_one_direction_lose_no_write() {
             cluster.network().heal();
             load.wait_for_progress(50).await;
             load.check(&cluster).await;
+        });
+    });
+}
+
+#[test]
+fn a_follower_that_is_cut_from_the_leader_gets_another_one() {
+    if only_urd("etcd's leader stays") {
+        return;
+    }
+    let test = concat!(module_path!(), "::a_follower_that_is_cut_from_the_leader_gets_another_one");
+    in_network(test, 3, |network| {
+        run(async {
+            let cluster = Cluster::start_in_network(Program::Subject, network);
+            let leader = cluster.wait_for_leader().await;
+            let follower = cluster.follower().await;
+            let mut client = cluster.client(&follower).await;
+            cluster.network().cut_both(cluster.place(&leader), cluster.place(&follower));
+            client.put(put_request("key", b"value")).await.expect("a put during the cut");
+            assert!(cluster.log(&leader).contains("reaches more voters"));
         });
     });
 }

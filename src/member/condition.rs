@@ -1,0 +1,107 @@
+//! The report of a member to its peers on how well it works, and the order in which members should lead.
+//!
+//! ```text
+//! 0       1      2
+//! | flags | disk | reach u32 |      flags: 1 stopping, 2 lacks space, 4 serves; disk: 0 fast, 1 slow, 2 stuck
+//! ```
+//!
+//! `reach` is little-endian. Further flags and bytes are ignored, so that a later release can add some. A condition only guides
+//! transfers, campaigns and clients. No vote and no commit depends on it.
+
+use bytes::{Buf, BufMut};
+
+/// How promptly a member's log writes complete.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DiskState {
+    #[default]
+    Fast,
+    /// Most writes take longer than a heartbeat interval.
+    Slow,
+    /// A write has been in flight for half an election timeout.
+    Stuck,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Condition {
+    pub is_stopping: bool,
+    /// The log cannot grow, or the changes in memory have reached their limit.
+    pub lacks_space: bool,
+    /// The member has a leader, and nothing delays its clients.
+    pub serves: bool,
+    pub disk: DiskState,
+    /// The number of voters that the member exchanges pings with, itself included.
+    pub reach: u32,
+}
+
+impl Condition {
+    pub fn encode(self, out: &mut Vec<u8>) {
+        let flags = u8::from(self.is_stopping)
+            | u8::from(self.lacks_space) << 1
+            | u8::from(self.serves) << 2;
+        out.put_u8(flags);
+        out.put_u8(self.disk as u8);
+        out.put_u32_le(self.reach);
+    }
+
+    /// Decodes untrusted bytes. `None` if they are too few.
+    #[must_use]
+    pub fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let flags = bytes.try_get_u8().ok()?;
+        let disk = match bytes.try_get_u8().ok()? {
+            0 => DiskState::Fast,
+            1 => DiskState::Slow,
+            _ => DiskState::Stuck,
+        };
+        Some(Self {
+            is_stopping: flags & 1 != 0,
+            lacks_space: flags & 2 != 0,
+            serves: flags & 4 != 0,
+            disk,
+            reach: bytes.try_get_u32_le().ok()?,
+        })
+    }
+}
+
+/// How well a member would lead. The higher rank is better, and an earlier field outweighs all later ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Rank {
+    pub(crate) stays: bool,
+    pub(crate) has_working_disk: bool,
+    pub(crate) has_space: bool,
+    pub(crate) reach: u32,
+    pub(crate) has_fast_disk: bool,
+    pub(crate) priority: u32,
+}
+
+impl Rank {
+    pub(crate) fn new(condition: Condition, priority: u32) -> Self {
+        Self {
+            stays: !condition.is_stopping,
+            has_working_disk: condition.disk != DiskState::Stuck,
+            has_space: !condition.lacks_space,
+            reach: condition.reach,
+            has_fast_disk: condition.disk == DiskState::Fast,
+            priority,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_condition_is_decoded() {
+        for flags in 0..8 {
+            for disk in [DiskState::Fast, DiskState::Slow, DiskState::Stuck] {
+                let [is_stopping, lacks_space, serves] = [1, 2, 4].map(|bit| flags & bit != 0);
+                let condition = Condition { is_stopping, lacks_space, serves, disk, reach: 5 };
+                let mut bytes = Vec::new();
+                condition.encode(&mut bytes);
+                assert!((0..bytes.len()).all(|end| Condition::decode(&bytes[..end]).is_none()));
+                bytes.push(9);
+                assert_eq!(Condition::decode(&bytes), Some(condition));
+            }
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Finds this member's [`Condition`], reports it to the peers, and decides whether clients are sent to other members.
+//!
+//! A member sheds its clients only if it cannot serve them and another member can. So a stall of all disks sheds nobody.
+
+use std::time::Instant;
+
+use urd_base::ids::MemberId;
+use urd_wal::disk::Disk;
+
+use crate::condition::{Condition, DiskState};
+use crate::raft::Surroundings;
+use crate::settings::Settings;
+use crate::upkeep::Upkeep;
+use crate::waiters::MemberDriver;
+use crate::world::{World, reached};
+
+/// Ticks in a row at which clients would be better off elsewhere, before they are shed. A shared disk recovers for one member
+/// first.
+const TICKS_TO_SHED: u32 = 2;
+
+#[derive(Default)]
+pub(super) struct Health {
+    pub(super) condition: Condition,
+    /// Since when the changes in memory have been at their limit.
+    full_since: Option<Instant>,
+    /// The limit has held for an election timeout, so the checkpoints do not merely lag.
+    is_out_of_memory: bool,
+    /// A fault of this member has delayed its clients, and is not over.
+    is_unable: bool,
+    /// Whether another member reports that it serves.
+    has_substitute: bool,
+    /// Ticks in a row at which this member was unable, and had a substitute.
+    unable_ticks: u32,
+}
+
+impl Health {
+    pub(super) fn sheds_clients(&self) -> bool {
+        self.unable_ticks >= TICKS_TO_SHED
+    }
+
+    /// Updates the condition, reports it to the peers, and gives the driver the state of all members.
+    pub(super) fn survey<W: World>(
+        &mut self,
+        world: &W,
+        settings: &Settings,
+        driver: &mut MemberDriver<W::Disk>,
+        upkeep: &Upkeep<W::Disk>,
+    ) {
+        self.observe_memory(world.now(), settings, upkeep.is_memory_full(driver));
+        let mut surroundings =
+            Surroundings { priority: settings.failover.priority, ..Surroundings::default() };
+        let mut reach = 0;
+        self.has_substitute = false;
+        for member in driver.members().iter() {
+            let id = MemberId(member.id);
+            if let Some(peer) = reached(world, settings, id) {
+                surroundings.reached.insert(id, (peer.priority, peer.condition));
+                self.has_substitute |= peer.condition.is_some_and(|it| it.serves);
+            } else if id != settings.member {
+                surroundings.unreached.push(id);
+                continue;
+            }
+            reach += u32::from(!member.is_learner);
+        }
+        let Condition { is_stopping, .. } = self.condition;
+        let lacks_space = upkeep.space.is_log_full() || self.is_out_of_memory;
+        let is_delayed = is_stopping || lacks_space || driver.disks().write_ticks() > 0;
+        let takes_clients =
+            settings.failover.takes_clients && !driver.members().is_learner(settings.member);
+        self.condition = Condition {
+            is_stopping,
+            lacks_space,
+            serves: takes_clients && driver.node().can_read() && !is_delayed,
+            disk: driver.disks().state(),
+            reach,
+        };
+        world.report_condition(self.condition);
+        driver.set_surroundings(Surroundings { own: self.condition, ..surroundings });
+    }
+
+    /// Decides whether to shed clients. Called at each tick. `oldest_request` is when the longest waiting request has arrived.
+    pub(super) fn judge(
+        &mut self,
+        now: Instant,
+        settings: &Settings,
+        driver: &MemberDriver<impl Disk>,
+        oldest_request: Option<Instant>,
+    ) {
+        let is_stuck = self.condition.disk == DiskState::Stuck;
+        let is_overdue = oldest_request.is_some_and(|at| now >= at + settings.election_timeout / 2);
+        // A leader with a stuck disk still serves. But it is about to transfer leadership, and cannot write the next term.
+        let will_lag = is_stuck && driver.node().leads();
+        let has_fault = is_stuck || self.condition.lacks_space;
+        self.is_unable = has_fault && (self.is_unable || is_overdue || will_lag);
+        let did_shed = self.sheds_clients();
+        let should_shed = self.is_unable && self.has_substitute && settings.failover.sheds_clients;
+        self.unable_ticks = if should_shed { self.unable_ticks.saturating_add(1) } else { 0 };
+        if self.sheds_clients() && !did_shed {
+            tracing::warn!(
+                "this member cannot keep up with the cluster: sending clients to the others"
+            );
+        } else if did_shed && !self.sheds_clients() {
+            tracing::info!("this member takes clients again");
+        }
+    }
+
+    fn observe_memory(&mut self, now: Instant, settings: &Settings, is_full: bool) {
+        self.full_since = if is_full { self.full_since.or(Some(now)) } else { None };
+        let was_out = self.is_out_of_memory;
+        self.is_out_of_memory =
+            self.full_since.is_some_and(|since| now >= since + settings.election_timeout);
+        if self.is_out_of_memory && !was_out {
+            tracing::error!(
+                "the changes in memory have reached their limit, and no checkpoint completes: this member takes no writes; check \
+                 the disk of its data directory"
+            );
+        } else if was_out && !self.is_out_of_memory {
+            tracing::info!("a checkpoint has freed memory: this member takes writes again");
+        }
+    }
+}

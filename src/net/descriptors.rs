@@ -1,0 +1,27 @@
+//! Keeps connections from taking the file descriptors that the process needs for its files and its peers.
+//!
+//! The kernel gives out the lowest free number. So a listener that closes its new connection when no low number is free leaves
+//! the high numbers to others, without any count.
+
+use std::os::fd::AsRawFd;
+
+use rustix::process::{Resource, getrlimit};
+
+use crate::rpc::Scope;
+
+/// Descriptors that clients must leave free, as in etcd. With a low limit they leave a quarter of it.
+const RESERVED: u64 = 150;
+
+/// Whether a listener of `scope` may keep the connection that it has just accepted.
+pub(super) fn has_spare(scope: Scope) -> bool {
+    let Some(limit) = getrlimit(Resource::Nofile).current else { return true };
+    let reserved = RESERVED.min(limit / 4);
+    // Probes and peers still connect when clients have taken their share.
+    let reserved = match scope {
+        Scope::Clients | Scope::Grpc | Scope::Http | Scope::Apart => reserved,
+        Scope::Metrics => reserved * 5 / 6,
+        Scope::Peers => reserved / 2,
+    };
+    let lowest_free = rustix::io::fcntl_dupfd_cloexec(std::io::stdin(), 0);
+    lowest_free.is_ok_and(|free| u64::from(free.as_raw_fd().unsigned_abs()) + reserved <= limit)
+}

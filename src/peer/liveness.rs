@@ -1,0 +1,61 @@
+//! Whether a peer is there and how well it works, as its control connections show.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
+use urd_member::condition::Condition;
+
+#[derive(Default)]
+pub(super) struct Liveness {
+    /// When the current control connection to the peer was made. `None` while there is none.
+    pub(super) outgoing_since: Cell<Option<Instant>>,
+    /// When the current control connection from the peer was made. `None` while there is none.
+    pub(super) incoming_since: Cell<Option<Instant>>,
+    /// The control connection to the peer has ended, none of its addresses has accepted another, and it has made none since.
+    pub(super) is_gone: Cell<bool>,
+    /// Notified when the peer connects, so that this member does not wait out its pause before it connects too.
+    pub(super) has_connected: Notify,
+    /// The peer's last report on the current connection from it.
+    pub(super) condition: Cell<Option<Condition>>,
+    last_pong: Cell<Option<Instant>>,
+    round_trip: Cell<Option<Duration>>,
+}
+
+impl Liveness {
+    /// Since when there are control connections both to and from the peer. `None` while either is missing.
+    pub(super) fn connected_since(&self) -> Option<Instant> {
+        Some(self.outgoing_since.get()?.max(self.incoming_since.get()?))
+    }
+
+    pub(super) fn begin_outgoing(&self) {
+        self.outgoing_since.set(Some(Instant::now()));
+        self.is_gone.set(false);
+    }
+
+    pub(super) fn begin_incoming(&self, now: Instant) {
+        self.incoming_since.set(Some(now));
+        self.is_gone.set(false);
+        self.condition.set(None);
+        self.has_connected.notify_waiters();
+    }
+
+    /// Records a pong. The average falls at once and rises slowly: a pong that a busy or paused peer delays says little of the
+    /// link.
+    pub(super) fn record_pong(&self, took: Duration) {
+        self.last_pong.set(Some(Instant::now()));
+        let risen =
+            |average: Duration| took.min(average + average / 8 + Duration::from_micros(100));
+        self.round_trip.set(Some(self.round_trip.get().map_or(took, risen)));
+    }
+
+    /// The time since the last pong, or since the connection was made if that is less.
+    pub(super) fn silence(&self) -> Duration {
+        let last = self.last_pong.get().max(self.outgoing_since.get());
+        last.map_or(Duration::MAX, |last| last.elapsed())
+    }
+
+    pub(super) fn round_trip(&self) -> Duration {
+        self.round_trip.get().unwrap_or_default()
+    }
+}

@@ -1,0 +1,24 @@
+#!/bin/bash
+# More clients connect than the member may open files. It still writes checkpoints, responds to probes, and serves again later.
+. "$(dirname "$0")/preamble.sh"
+run prlimit --nofile=400:400 "$URD" --data-dir "$T/data" "${URLS[@]}" --listen-metrics-urls "http://127.0.0.1:$((C + 2))" --snapshot-count 5
+healthy || wrong "it does not start: $(last_words)"
+python3 - $C <<'END' || wrong "the member fails beside the clients: $(last_words)"
+import http.client, socket, sys, urllib.request
+port = int(sys.argv[1])
+writer = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
+def put():
+    writer.request("POST", "/v3/kv/put", '{"key": "YQ=="}')
+    response = writer.getresponse()
+    assert response.status == 200, response.read()
+    response.read()
+put()
+held = [socket.create_connection(("127.0.0.1", port), timeout=30) for _ in range(420)]
+assert held[-1].recv(1) == b"", "the last connection is closed"
+for _ in range(50):
+    put()
+urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://127.0.0.1:{port + 2}/readyz", timeout=30)
+END
+grep -q "few file descriptors are left" "$T/m.log" || wrong "the log does not say why connections were closed"
+healthy || wrong "it does not serve afterwards: $(last_words)"
+right
