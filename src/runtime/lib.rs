@@ -5,7 +5,7 @@
 //!
 //! | modules | what they do |
 //! |---|---|
-//! | `choice`, `rings` | choose between io_uring and epoll, and set up rings |
+//! | `choice`, `rings`, `ring_writes` | choose between io_uring and epoll, set up rings, and prepare writes to files |
 //! | `executor`, `task`, `timer`, [`channel`] | run tasks, wake them at a time, and carry messages between executors |
 //! | `socket`, `polled` | sockets of an executor |
 //! | [`tcp`], [`unix`] | make TCP sockets that behave as etcd's do; connect to unix sockets, and listen on them |
@@ -38,6 +38,7 @@ mod choice;
 mod disk;
 mod executor;
 mod polled;
+mod ring_writes;
 mod rings;
 mod socket;
 mod task;

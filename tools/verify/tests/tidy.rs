@@ -89,6 +89,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/store/tree/map.rs",             // the mapped checkpoint of an earlier release
     "src/runtime/allocator.rs",          // an option of mimalloc that its crate does not offer
     "src/runtime/polled.rs",             // descriptors registered with tokio
+    "src/runtime/ring_writes.rs", // writes prepared with a flag that glommio has no option for
     "src/runtime/rings.rs", // rings made to probe the kernel, or with a flag that glommio has no option for
     "src/runtime/socket.rs", // sockets handed to glommio as descriptors
     "src/runtime/usage.rs", // getrusage, which rustix lacks
