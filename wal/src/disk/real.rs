@@ -7,7 +7,7 @@
 //! Where the log cannot use `O_DIRECT`, the same writes go through the page cache, still with
 //! `O_DSYNC`: as durable, but slower. On tmpfs nothing is durable. A warning reports either.
 //!
-//! Writes go through io_uring where that is possible (`uring`). All other calls, and otherwise the
+//! Writes above 4 KiB go through io_uring where that is possible (`uring`). All other calls, and otherwise the
 //! writes too, run on the caller's [`Threads`]. The flags of the files are the same in both cases.
 //!
 //! Does not lock the directory; the server does.
@@ -25,6 +25,10 @@ use rustix::fs::OFlags;
 
 use super::probe::{self, Capabilities, MEMORY_ALIGNMENT};
 use super::{Disk, File, gradual, make_directory, pieces, plain, read_only, uring};
+
+/// Writes up to this size, such as a lone client's, go to a thread even where io_uring works. Through io_uring a durable write ends in
+/// a worker of the kernel. Beside busy processes, such a write often takes until the scheduler's next tick, and that of a thread does not.
+const THREAD_WRITE_BYTES: usize = 4096;
 
 /// Runs blocking calls away from the executor.
 pub trait Threads: 'static {
@@ -73,7 +77,7 @@ impl<T: Threads> RealDisk<T> {
         Ok(Self(Rc::new(Shared { path, directory, capabilities, threads })))
     }
 
-    /// Whether writes go through io_uring, and not through threads.
+    /// Whether large writes go through io_uring, and not through threads.
     pub fn uses_ring(&self) -> bool {
         self.0.capabilities.suits_ring && self.0.threads.has_ring()
     }
@@ -218,7 +222,7 @@ impl<T: Threads> Disk for RealDisk<T> {
     }
 
     fn buffer(&self, bytes: usize) -> RealBuffer {
-        if self.uses_ring() {
+        if self.uses_ring() && bytes > THREAD_WRITE_BYTES {
             return RealBuffer(Memory::Ring(Rc::new(uring::buffer(bytes))));
         }
         let memory = vec![0; bytes + MEMORY_ALIGNMENT];
