@@ -1,8 +1,8 @@
 //! Gives glommio's writes to files the flag `IOSQE_ASYNC`: a worker thread of the kernel issues them, and not the shard's thread.
 //!
-//! Without the flag the kernel first tries a write inside `io_uring_enter`. ext4 then updates the file's modification time, and waits for
-//! its journal if the device has stalled. That wait would stop the whole shard. glommio 0.9 has no option for the flag. So the linker
-//! replaces the two functions with which glommio prepares a write, as [`super::rings`] describes.
+//! Without the flag the kernel first tries a write inside `io_uring_enter`. ext4 then updates the file's modification time, and
+//! waits for its journal if the device has stalled. That wait would stop the whole shard. glommio 0.9 has no option for the flag.
+//! So the linker replaces the two functions with which glommio prepares a write, as `rings` describes.
 
 use std::ffi::{c_int, c_uint, c_void};
 

@@ -26,8 +26,8 @@ use rustix::fs::OFlags;
 use super::probe::{self, Capabilities, MEMORY_ALIGNMENT};
 use super::{Disk, File, gradual, make_directory, pieces, plain, read_only, uring};
 
-/// Writes up to this size, such as a lone client's, go to a thread even where io_uring works. Through io_uring a durable write ends in
-/// a worker of the kernel. Beside busy processes, such a write often takes until the scheduler's next tick, and that of a thread does not.
+/// Writes up to this size, such as a lone client's, go to a thread even where io_uring works. Beside busy processes, a durable
+/// write through io_uring often takes until the scheduler's next tick, and that of a thread does not.
 const THREAD_WRITE_BYTES: usize = 4096;
 
 /// Runs blocking calls away from the executor.
