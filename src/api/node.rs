@@ -41,6 +41,10 @@ pub trait State: Sized + 'static {
     fn is_leaderless(&self) -> bool;
     /// Bytes of the store that are in use: the size that counts against the quota.
     fn bytes_in_use(&self) -> u64;
+    /// Whether requests that add data are refused, because the disks of too many voters are full.
+    fn refuses_growth(&self) -> bool {
+        self.published().refuses_growth
+    }
     /// The header of a response, with the newest revision of `published`.
     fn header(&self, published: &Published) -> ResponseHeader {
         self.header_at(published, published.view.revision())

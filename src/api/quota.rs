@@ -5,6 +5,8 @@
 //! it. The size counts the data that are kept, so a compaction is enough to free space. Deletions and compactions are always
 //! allowed.
 //!
+//! The same requests are rejected while the disks of too many voters are full (`member::reserve`). That raises no alarm.
+//!
 //! The cost of a request is etcd's estimate. The quota holds for v2's keys, too. In etcd they are only in memory.
 
 use std::rc::Rc;
@@ -75,12 +77,22 @@ pub fn alarm_to_raise(view: &View, member: MemberId) -> Option<AlarmRequest> {
     (!is_raised).then(|| AlarmRequest { action, member_id: member.0, alarm: alarm.into() })
 }
 
+/// Whether a request of `cost` bytes exceeds the quota, or the space on the disks.
 pub fn is_exceeded<N: State>(node: &Rc<N>, cost: u64) -> bool {
     exceeds(node.state().limits.quota_bytes, node.bytes_in_use(), cost)
+        || cost > 0 && node.refuses_growth()
 }
 
-/// Rejects a request that exceeds the quota, after an attempt to raise the NOSPACE alarm.
+/// The error for a request that [`is_exceeded`] has found.
+pub fn refusal<N: State>(node: &Rc<N>) -> Unavailable {
+    if node.refuses_growth() { Unavailable::DiskFull } else { Unavailable::NoSpace }
+}
+
+/// Rejects a request that [`is_exceeded`] has found. If the quota is the cause, first tries to raise the NOSPACE alarm.
 pub fn refuse<N: Log>(node: &Rc<N>, reply: Box<dyn Respond>) {
+    if node.refuses_growth() {
+        return reply.fail(Unavailable::DiskFull.into());
+    }
     let Some(raise) = alarm_to_raise(&node.published().view, node.state().identity.member) else {
         return reply.fail(Unavailable::NoSpace.into());
     };

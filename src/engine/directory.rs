@@ -98,11 +98,11 @@ pub(crate) type Loaded = (Blob, Manifest, Vec<Checked<Blob>>);
 /// Opens the manifest `name` and the files that it lists. `None` if the manifest is missing or empty.
 pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loaded>, Failure> {
     let listed = disk.list().await.map_err(Failure::of(disk, "find", name))?;
-    let load = |name: &str| {
-        let bytes = listed.iter().find(|file| file.name == name).map(|file| file.bytes);
-        bytes.filter(|bytes| *bytes > 0).map(|bytes| storage(disk, name, bytes)).transpose()
+    let load = async |name: &str| match listed.iter().find(|file| file.name == name) {
+        Some(file) if file.bytes > 0 => storage(disk, name, file.bytes).await.map(Some),
+        _ => Ok(None),
     };
-    let Some(own) = load(name)? else { return Ok(None) };
+    let Some(own) = load(name).await? else { return Ok(None) };
     let newer = manifest::format(own.bytes()).filter(|found| *found > FORMAT);
     let own = Blob::of_file(disk.path(name), 0, own);
     // A higher format number means a later release, unless the checksum of the manifest's first page is wrong: then it is damage.
@@ -117,15 +117,15 @@ pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loa
     for file in &manifest.files {
         let name = file.role.file_name(file.id.number);
         let what = "the checkpoint lists this file, which is missing or empty";
-        let storage = load(&name)?.ok_or_else(|| Damage::at(&disk.path(&name), 0, what));
+        let storage = load(&name).await?.ok_or_else(|| Damage::at(&disk.path(&name), 0, what));
         blobs.push(storage.and_then(|it| Blob::of_file(disk.path(&name), file.id.number, it)));
     }
     Ok(Some((own, manifest, blobs)))
 }
 
-fn storage<D: ReadDisk>(disk: &D, name: &str, bytes: u64) -> Result<Storage, Failure> {
+async fn storage<D: ReadDisk>(disk: &D, name: &str, bytes: u64) -> Result<Storage, Failure> {
     let storage = match disk.file_path(name) {
-        Some(path) => Map::open(&path).map(Storage::Mapped),
+        Some(path) => disk.compute(move || Map::open(&path)).await.map(Storage::Mapped),
         None => disk.map(name, 0..bytes).map(|map| Storage::Heap(map.as_ref().to_vec())),
     };
     storage.map_err(Failure::of(disk, "map", name))
@@ -174,11 +174,13 @@ pub(crate) async fn write<D: Disk>(
     let file = disk.open_cached(&name).await.map_err(Failure::of(disk, "create", &name))?;
     let written = fill(disk, (&file, &name), output, is_canceled).await;
     let closed = file.close().await.map_err(Failure::of(disk, "close", &name));
-    let opened = closed.and(written).and_then(|output| {
+    let open = async {
+        let output = closed.and(written)?;
         let id = output.file().expect("invariant: the file is complete");
-        let blob = Blob::of_file(disk.path(&name), id.number, storage(disk, &name, id.bytes)?)?;
-        Ok((output, blob))
-    });
+        let storage = storage(disk, &name, id.bytes).await?;
+        Ok((output, Blob::of_file(disk.path(&name), id.number, storage)?))
+    };
+    let opened = open.await;
     if opened.is_err() {
         remove(disk, &name).await?;
     }

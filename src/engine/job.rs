@@ -151,6 +151,10 @@ async fn discard<D: Disk>(
 }
 
 impl Done {
+    pub fn has_found_no_space(&self) -> bool {
+        matches!(self.result, Err(Failure::Full { .. }))
+    }
+
     pub fn kind(&self) -> Kind {
         self.kind
     }

@@ -12,10 +12,8 @@ use memmap2::{Advice, Mmap};
 /// A read request: a file that was opened with `O_DIRECT`, and a page-aligned byte range.
 pub(crate) type Read<'a> = (&'a File, Range<usize>);
 
-/// Mappings of at least this size are unmapped on a background thread.
-const LARGE_BYTES: usize = 1 << 20;
-
-/// Channel to a thread that drops mappings. Dropping the last mapping of a deleted file can block for up to a second.
+/// Channel to a thread that drops mappings. Dropping the last mapping of a deleted file frees its blocks, and so
+/// waits for the disk.
 static UNMAPPER: LazyLock<mpsc::Sender<Mmap>> = LazyLock::new(|| {
     let (sender, mappings) = mpsc::channel();
     let thread = std::thread::Builder::new().name("urd-unmap".to_owned());
@@ -85,7 +83,7 @@ impl Drop for Map {
         // Close the `O_DIRECT` descriptor before a background thread unmaps the file. Dropping the last reference to a deleted
         // file frees its blocks, which must not stall this thread.
         self.direct.take();
-        if let Some(map) = self.map.take().filter(|map| map.len() >= LARGE_BYTES) {
+        if let Some(map) = self.map.take() {
             UNMAPPER.send(map).ok();
         }
     }

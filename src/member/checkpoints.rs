@@ -19,6 +19,8 @@ const CHECKPOINT_LOG_BYTES: usize = 24 << 20;
 /// due [`OBSOLETE_INTERVAL`] after the previous one.
 const OBSOLETE_BYTES: u64 = 1 << 20;
 const OBSOLETE_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval of checkpoints while the disk is full, and they may free space.
+const FULL_DISK_INTERVAL: Duration = Duration::from_secs(2);
 /// Proposals are throttled when the changes in memory exceed this multiple of the size that triggers a checkpoint.
 const CHECKPOINTS_IN_MEMORY: f64 = 2.5;
 /// Proposals are throttled when an index of the engine has more runs on disk than this, so that merges can catch up.
@@ -42,12 +44,19 @@ impl Checkpoints {
     }
 
     /// Whether a checkpoint should begin. One that found the disk full is retried on a timer, to notice when space is freed.
-    pub(super) fn is_due(&mut self, now: Instant, since: LogSize, sizes: &Statistics) -> bool {
+    pub(super) fn is_due(
+        &mut self,
+        now: Instant,
+        since: LogSize,
+        sizes: &Statistics,
+        may_free_space: bool,
+    ) -> bool {
         let elapsed = now.duration_since(*self.begun.get_or_insert(now));
         let is_due = since.bytes >= CHECKPOINT_LOG_BYTES
             || since.entries >= self.entries
             || sizes.unwritten_bytes >= self.heap_bytes
             || since.bytes >= limits::LAST_CHECKPOINT_LOG_BYTES && elapsed >= CHECKPOINT_INTERVAL
+            || may_free_space && elapsed >= FULL_DISK_INTERVAL
             || sizes.obsolete_bytes >= OBSOLETE_BYTES && elapsed >= OBSOLETE_INTERVAL;
         self.not_before.map_or(is_due, |not_before| now >= not_before)
     }
@@ -84,7 +93,8 @@ impl Checkpoints {
     }
 
     /// Records that a checkpoint found the disk full, and schedules the retry.
-    pub(super) fn failed(&mut self, now: Instant) {
-        self.not_before = Some(now + limits::CHECKPOINT_RETRY);
+    pub(super) fn failed(&mut self, now: Instant, retries_at_once: bool) {
+        let pause = if retries_at_once { Duration::ZERO } else { limits::CHECKPOINT_RETRY };
+        self.not_before = Some(now + pause);
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! 0       1      2
-//! | flags | disk | reach u32 |      flags: 1 stopping, 2 lacks space, 4 serves; disk: 0 fast, 1 slow, 2 stuck
+//! | flags | disk | reach u32 |      flags: 1 stopping, 2 lacks space, 4 serves, 8 lacks its reserve
+//!                                   disk: 0 fast, 1 slow, 2 stuck
 //! ```
 //!
 //! `reach` is little-endian. Further flags and bytes are ignored, so that a later release can add some. A condition only guides
@@ -28,6 +29,8 @@ pub struct Condition {
     pub lacks_space: bool,
     /// The member has a leader, and nothing delays its clients.
     pub serves: bool,
+    /// The member's disk has no space for its [reserve](crate::reserve).
+    pub lacks_reserve: bool,
     pub disk: DiskState,
     /// The number of voters that the member exchanges pings with, itself included.
     pub reach: u32,
@@ -37,7 +40,8 @@ impl Condition {
     pub fn encode(self, out: &mut Vec<u8>) {
         let flags = u8::from(self.is_stopping)
             | u8::from(self.lacks_space) << 1
-            | u8::from(self.serves) << 2;
+            | u8::from(self.serves) << 2
+            | u8::from(self.lacks_reserve) << 3;
         out.put_u8(flags);
         out.put_u8(self.disk as u8);
         out.put_u32_le(self.reach);
@@ -56,6 +60,7 @@ impl Condition {
             is_stopping: flags & 1 != 0,
             lacks_space: flags & 2 != 0,
             serves: flags & 4 != 0,
+            lacks_reserve: flags & 8 != 0,
             disk,
             reach: bytes.try_get_u32_le().ok()?,
         })
@@ -78,7 +83,7 @@ impl Rank {
         Self {
             stays: !condition.is_stopping,
             has_working_disk: condition.disk != DiskState::Stuck,
-            has_space: !condition.lacks_space,
+            has_space: !condition.lacks_space && !condition.lacks_reserve,
             reach: condition.reach,
             has_fast_disk: condition.disk == DiskState::Fast,
             priority,
@@ -92,10 +97,12 @@ mod tests {
 
     #[test]
     fn only_a_whole_condition_is_decoded() {
-        for flags in 0..8 {
+        for flags in 0..16 {
             for disk in [DiskState::Fast, DiskState::Slow, DiskState::Stuck] {
-                let [is_stopping, lacks_space, serves] = [1, 2, 4].map(|bit| flags & bit != 0);
-                let condition = Condition { is_stopping, lacks_space, serves, disk, reach: 5 };
+                let [is_stopping, lacks_space, serves, lacks_reserve] =
+                    [1, 2, 4, 8].map(|bit| flags & bit != 0);
+                let condition =
+                    Condition { is_stopping, lacks_space, serves, lacks_reserve, disk, reach: 5 };
                 let mut bytes = Vec::new();
                 condition.encode(&mut bytes);
                 assert!((0..bytes.len()).all(|end| Condition::decode(&bytes[..end]).is_none()));

@@ -2,7 +2,7 @@
 //!
 //! The log prepares its next segment before it needs it, and a checkpoint that finds no space is repeated later. So the
 //! member notices a full disk while the log still has free space. From then on it reports that (`/readyz`, `/metrics`, its own
-//! log). Reads continue. Writes continue until the last segment is full, then they are refused.
+//! log). Reads continue. The [reserve](crate::reserve) lets deletions go on. Once the last segment is full, all writes are refused.
 //!
 //! A file system that copies on write, such as btrfs or ZFS, may refuse a write into reserved space. A write to the log then
 //! waits, and is repeated until there is space. Meanwhile the member refuses all writes, and cannot vote.
@@ -34,6 +34,8 @@ pub(super) struct DiskSpace {
     repeat_at: Option<Instant>,
     /// The last checkpoint found no space.
     is_checkpoint_full: bool,
+    /// The disk had no space for the reserve after the last checkpoint.
+    is_reserve_missing: bool,
 }
 
 impl DiskSpace {
@@ -57,7 +59,22 @@ impl DiskSpace {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.is_log_full() || self.is_checkpoint_full
+        self.is_log_full() || self.lacks_reserve()
+    }
+
+    pub(super) fn is_checkpoint_full(&self) -> bool {
+        self.is_checkpoint_full
+    }
+
+    /// Whether more data could leave the next checkpoint without space.
+    pub(super) fn lacks_reserve(&self) -> bool {
+        self.is_checkpoint_full || self.is_reserve_missing
+    }
+
+    pub(super) fn record_reserve(&mut self, has_reserve: bool) {
+        let full: Option<&dyn Display> =
+            if has_reserve { None } else { Some(&"no space is left for the next checkpoint") };
+        self.set_full(full, |space| &mut space.is_reserve_missing);
     }
 
     /// Records the result of a checkpoint: the error if it found no space.
@@ -71,7 +88,7 @@ impl DiskSpace {
         *flag(self) = full.is_some();
         match full {
             Some(error) if !was_full => tracing::error!(
-                "the disk is full: {error}; free some space: reads continue, writes only as long as the log has space"
+                "the disk is full: {error}; free some space, or delete keys and compact"
             ),
             None if was_full && !self.is_full() => tracing::info!("the disk has space again"),
             _ => {}

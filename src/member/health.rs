@@ -31,6 +31,8 @@ pub(super) struct Health {
     has_substitute: bool,
     /// Ticks in a row at which this member was unable, and had a substitute.
     unable_ticks: u32,
+    /// Too few voters have their reserve of space for a majority that can take deletions.
+    pub(super) refuses_growth: bool,
 }
 
 impl Health {
@@ -50,10 +52,15 @@ impl Health {
         let mut surroundings =
             Surroundings { priority: settings.failover.priority, ..Surroundings::default() };
         let mut reach = 0;
+        let mut voters = 0;
+        let mut without_reserve = 0;
         self.has_substitute = false;
         for member in driver.members().iter() {
             let id = MemberId(member.id);
+            let mut lacks_reserve = upkeep.space.lacks_reserve();
+            voters += u32::from(!member.is_learner);
             if let Some(peer) = reached(world, settings, id) {
+                lacks_reserve = peer.condition.is_some_and(|it| it.lacks_reserve);
                 surroundings.reached.insert(id, (peer.priority, peer.condition));
                 self.has_substitute |= peer.condition.is_some_and(|it| it.serves);
             } else if id != settings.member {
@@ -61,16 +68,19 @@ impl Health {
                 continue;
             }
             reach += u32::from(!member.is_learner);
+            without_reserve += u32::from(!member.is_learner && lacks_reserve);
         }
+        self.refuses_growth = without_reserve > 0 && reach - without_reserve <= voters / 2;
         let Condition { is_stopping, .. } = self.condition;
         let lacks_space = upkeep.space.is_log_full() || self.is_out_of_memory;
-        let is_delayed = is_stopping || lacks_space || driver.disks().write_ticks() > 0;
+        let is_delayed = is_stopping || lacks_space || driver.disks().is_stalled();
         let takes_clients =
             settings.failover.takes_clients && !driver.members().is_learner(settings.member);
         self.condition = Condition {
             is_stopping,
             lacks_space,
             serves: takes_clients && driver.node().can_read() && !is_delayed,
+            lacks_reserve: upkeep.space.lacks_reserve(),
             disk: driver.disks().state(),
             reach,
         };

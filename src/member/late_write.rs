@@ -31,13 +31,13 @@ impl LateWrite {
 
     /// The time at which the oldest write will be late. `None` if there is none, or it is late already.
     pub(super) fn late_at(&self) -> Option<Instant> {
-        self.late_at.filter(|_| !self.is_late)
+        if self.is_late { None } else { self.late_at }
     }
 
     /// Notices a new oldest write.
     pub(super) fn observe(&mut self, now: Instant, driver: &MemberDriver<impl Disk>) {
         // A sole member commits nothing without its disk.
-        let oldest = driver.writer().oldest().filter(|_| !driver.node().is_alone());
+        let oldest = if driver.node().is_alone() { None } else { driver.writer().oldest() };
         if oldest != self.oldest {
             *self = Self { oldest, late_at: oldest.map(|_| now + LATE_AFTER), ..Self::default() };
         }

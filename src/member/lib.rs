@@ -70,6 +70,7 @@ mod quota;
 pub mod raft;
 mod reads;
 pub mod repair;
+mod reserve;
 mod settings;
 pub mod slow;
 pub mod snapshots;
@@ -104,8 +105,9 @@ use crate::defragmentation::Requests;
 use crate::health::Health;
 use crate::leases::Leases;
 use crate::membership::Membership;
+use crate::peer_request::PeerResponse;
 use crate::peers::Peers;
-use crate::prefetch::Prefetch;
+use crate::prefetch::{Prefetch, Prefetched};
 use crate::proposals::Proposals;
 use crate::reads::{Reads, end_read};
 use crate::snapshots::Snapshots;
@@ -187,6 +189,10 @@ impl<W: World> Member<W> {
                 self.upkeep.space.segment_prepared(world, driver.log(), prepared)
             }
             Event::JobDone(done) => self.upkeep.finish_job(world, driver, *done)?,
+            Event::CheckpointDone { done, has_reserve } => {
+                self.upkeep.finish_job(world, driver, *done)?;
+                self.upkeep.space.record_reserve(has_reserve);
+            }
             Event::SnapshotArrived(arrived) => self.snapshots.arrived(arrived),
             Event::SnapshotInstalled(installed) => {
                 let installed = installed.map_err(Failure::Install)?;
@@ -194,6 +200,9 @@ impl<W: World> Member<W> {
             }
             Event::SnapshotDiscarded => {
                 world.end_snapshot(Err("this member has received the entries meanwhile".to_owned()))
+            }
+            Event::Prefetched(Prefetched::Piece { ticket, piece }) => {
+                world.respond_to_peer(ticket, PeerResponse::Repair(piece));
             }
             Event::Prefetched(job) => self.prefetch.finish(driver, job),
         }

@@ -213,8 +213,7 @@ impl<W: World> Member<W> {
                 self.membership.queue_for_peer(self.world.now(), ticket, context);
             }
             PeerEvent::Request { ticket, request: PeerRequest::Repair(from, wanted) } => {
-                let response = self.snapshots.orders.serve(&mut self.driver, from, wanted);
-                self.world.respond_to_peer(ticket, PeerResponse::Repair(response));
+                self.snapshots.orders.serve(&self.world, &mut self.driver, ticket, from, wanted);
             }
             PeerEvent::Response { id: RequestId::Leases(number), response } => {
                 let responses = match response {
@@ -285,6 +284,8 @@ impl<W: World> Member<W> {
             committed: self.driver.node().committed(),
             sizes: self.driver.statistics(),
             is_disk_full: self.upkeep.space.is_full(),
+            refuses_growth: self.health.refuses_growth,
+            is_disk_stalled: self.driver.disks().is_stalled(),
             slow_disks: self.driver.disks().slow().clone(),
             sheds_clients: self.health.sheds_clients(),
             unapplied_marks: self.driver.unapplied_marks(),

@@ -4,8 +4,9 @@
 //! view. The entry is not applied before that is done. It happens in two cases:
 //!
 //! - The log shard is [dedicated](limits::is_log_shard_dedicated), and the entry is large.
-//! - There is memory pressure ([`World::is_under_memory_pressure`]). The engine's files are mapped, so a page fault waits for the
-//!   disk. Then several threads read all pages that the entry needs. Expired leases wait for their pages, too.
+//! - There is memory pressure ([`World::is_under_memory_pressure`]), or the disk stalls. The engine's files are mapped, so a
+//!   page fault waits for the disk. Then several threads read all pages that the entry needs. Expired leases wait for their
+//!   pages, too.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -49,7 +50,7 @@ enum Progress {
 /// Tracks the raft entries and expiring leases whose data other threads read ahead, before the member's thread needs them.
 #[derive(Debug, Default)]
 pub(super) struct Prefetch {
-    /// Whether the member is under memory pressure, and so prefetches the store's pages that each raft entry needs.
+    /// Whether the member prefetches the store's pages that each raft entry needs.
     is_on: bool,
     entries: Entries,
     leases: Progress,
@@ -68,7 +69,8 @@ impl Prefetch {
 
     /// Keeps the driver from applying entries whose prefetch is not done.
     pub(super) fn limit_apply(&mut self, world: &impl World, driver: &mut MemberDriver<impl Disk>) {
-        self.is_on = world.is_under_memory_pressure(driver.published());
+        self.is_on =
+            world.is_under_memory_pressure(driver.published()) || driver.disks().is_stalled();
         self.forget_gone_entries(driver);
         debug_assert!(
             self.entries.begun.front().is_none_or(|it| it.index.0 == driver.applied().0 + 1),

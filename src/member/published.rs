@@ -20,6 +20,10 @@ pub struct Published {
     pub sizes: Statistics,
     /// Whether the disk has no free space for the log or the next checkpoint. With a full log, this member rejects writes.
     pub is_disk_full: bool,
+    /// Whether requests that add data are refused, because the disks of too many voters are full.
+    pub refuses_growth: bool,
+    /// Whether a write to the log has taken a whole tick. A page that is not in memory may then take as long.
+    pub is_disk_stalled: bool,
     /// Members with slow disks. A follower judges only its own disk, and the leader those of all members.
     pub slow_disks: Arc<[MemberId]>,
     /// Whether this member cannot keep up with the cluster, so that its clients should use other members.
@@ -39,6 +43,8 @@ impl Published {
             committed: store.applied(),
             sizes: store.statistics(),
             is_disk_full: false,
+            refuses_growth: false,
+            is_disk_stalled: false,
             slow_disks: Arc::default(),
             sheds_clients: false,
             unapplied_marks: Arc::default(),

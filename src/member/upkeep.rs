@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use urd_base::limits;
 use urd_engine::{Done, Kind, Wanted};
-use urd_store::storage;
+use urd_store::{Statistics, storage};
 use urd_wal::disk::Disk;
 
 use crate::checkpoints::Checkpoints;
@@ -13,6 +13,8 @@ use crate::defragmentation::{Defragmentation, Requests};
 use crate::disk_space::DiskSpace;
 use crate::failure::Failure;
 use crate::quota::QuotaWatch;
+use crate::raft::LogSize;
+use crate::reserve;
 use crate::waiters::MemberDriver;
 use crate::world::{Event, Measurement, World};
 
@@ -68,33 +70,47 @@ impl<D: Disk> Upkeep<D> {
         let pending = driver.store().pending_compaction();
         let compacted = pending.filter(|target| !world.has_watchers_before(*target));
         loop {
-            let (since, sizes) = (driver.log_since_checkpoint(), driver.statistics());
+            let sizes = driver.statistics();
             let wanted = Wanted {
-                checkpoint: self.wants_checkpoint || self.checkpoints.is_due(now, since, &sizes),
+                checkpoint: self.is_checkpoint_due(now, driver.log_since_checkpoint(), &sizes),
                 compacted: compacted.map(|revision| revision.0.cast_unsigned()),
-                merges: !is_ending && self.merges_from.is_none_or(|from| now >= from),
+                merges: !is_ending && self.may_merge(now, &sizes),
             };
             let Some(job) = driver.next_job(wanted) else {
                 return (pending != compacted).then(|| now + WATCHERS_PATIENCE);
             };
-            let mut prepared = None;
+            let disk = self.disk.clone();
             match job.kind() {
                 Kind::Checkpoint => {
                     self.wants_checkpoint = false;
                     self.checkpoints.begin(now);
-                    prepared = Some(world.prepare_checkpoint(driver.published().tree_format()));
+                    let prepared = world.prepare_checkpoint(driver.published().tree_format());
+                    world.spawn(async move {
+                        prepared.await;
+                        let done = Box::new(job.run(&disk).await);
+                        let has_reserve = reserve::adjust(&disk, &done, sizes.bytes_in_use).await;
+                        Event::CheckpointDone { done, has_reserve }
+                    });
+                    continue;
                 }
                 Kind::Compaction => self.compaction.get_or_insert((now, now)).1 = now,
                 Kind::Merge | Kind::Rewrite => {}
             }
-            let disk = self.disk.clone();
-            world.spawn(async move {
-                if let Some(prepared) = prepared {
-                    prepared.await;
-                }
-                Event::JobDone(Box::new(job.run(&disk).await))
-            });
+            world.spawn(async move { Event::JobDone(Box::new(job.run(&disk).await)) });
         }
+    }
+
+    fn is_checkpoint_due(&mut self, now: Instant, since: LogSize, sizes: &Statistics) -> bool {
+        // A checkpoint brings the reserve back, and frees segments of the log.
+        let may_free_space =
+            self.space.lacks_reserve() || self.space.is_log_full() && since.entries > 0;
+        self.wants_checkpoint || self.checkpoints.is_due(now, since, sizes, may_free_space)
+    }
+
+    fn may_merge(&self, now: Instant, sizes: &Statistics) -> bool {
+        // Without a reserve, a checkpoint first deletes the files that the last merge has replaced.
+        let waits_for_checkpoint = self.space.lacks_reserve() && sizes.obsolete_bytes > 0;
+        !waits_for_checkpoint && self.merges_from.is_none_or(|from| now >= from)
     }
 
     pub(super) fn finish_job(
@@ -120,8 +136,10 @@ impl<D: Disk> Upkeep<D> {
             Ok(_) | Err(storage::Failure::Canceled) => {}
             Err(full @ storage::Failure::Full { .. }) => {
                 if kind == Kind::Checkpoint {
+                    // The first failure has released the reserve, so another attempt follows at once.
+                    let is_first = !self.space.is_checkpoint_full();
                     self.space.record_checkpoint(Some(&full));
-                    self.checkpoints.failed(now);
+                    self.checkpoints.failed(now, is_first);
                 } else {
                     tracing::warn!("no space for a merge of files, trying again later: {full}");
                     self.merges_from = Some(now + limits::CHECKPOINT_RETRY);

@@ -94,8 +94,13 @@ pub enum Event<D: Disk> {
     Peer(PeerEvent),
     Written(Written),
     SegmentPrepared(Prepared<D>),
-    /// A background job of the storage engine, such as a checkpoint or a merge, has ended.
+    /// A background job of the storage engine other than a checkpoint has ended.
     JobDone(Box<urd_engine::Done>),
+    /// A checkpoint has ended. `has_reserve` is whether the disk still has space for the next one.
+    CheckpointDone {
+        done: Box<urd_engine::Done>,
+        has_reserve: bool,
+    },
     /// A peer's snapshot was received. Its files are durable, but have not replaced the store's checkpoint yet.
     SnapshotArrived(Box<Arrived<D>>),
     /// A received snapshot has replaced the store's checkpoint, or its installation has failed with the given error.
@@ -125,6 +130,8 @@ pub enum Prefetched {
     Entry { index: Index, term: Term, prepared: Option<crate::raft::Prepared> },
     /// The store's pages for the leases that expire next were read into memory.
     Leases,
+    /// A record or an entry was read for a member under repair. `piece` is `None` if this member does not have it.
+    Piece { ticket: Ticket, piece: Option<Bytes> },
 }
 
 /// A message or a request of another member, or the outcome of one that was sent to it.

@@ -1,15 +1,13 @@
 //! Detects memory pressure, and reads pages of the checkpoint on threads beside the log shard's.
 //!
-//! The member's part is in [`member::prefetch`](urd_member::prefetch). Under memory pressure, reads of connections on the log
-//! shard's executor are made by threads, too ([`Prefetcher::reads`]), and the kernel must not read ahead: that would push
-//! out pages that are needed.
+//! The member's part is in [`member::prefetch`](urd_member::prefetch). Under memory pressure, the reads of clients are made
+//! by threads, too, and the kernel must not read ahead: that would push out pages that are needed.
 //!
 //! Memory pressure begins after some major page faults, and lasts while the process reads pages from the disk. Prefetching looks
 //! up the keys of every write a second time, so it is on only while their look-ups often read the disk ([`REVISIONS_PER_READ`]).
 //! Disk reads of merges and backups are on other threads, and do not turn prefetching on.
 
 use std::cell::Cell;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -33,8 +31,6 @@ const WINDOW: Duration = Duration::from_secs(1);
 const QUIET: Duration = Duration::from_secs(2);
 /// Threads that read the pages of raft entries' keys from disk before the entries are applied.
 const PREFETCH_THREADS: usize = 16;
-/// Threads that serve clients' reads under memory pressure. A separate pool, so that reads do not queue behind prefetching.
-const READ_THREADS: usize = 8;
 
 /// A sample of the counters of page faults and disk reads, which count from the start of the process.
 #[derive(Clone, Copy, Debug)]
@@ -132,19 +128,16 @@ pub struct Prefetcher {
     pages: Pool,
     /// Number of pages that the prefetch threads have read from the disk.
     prefetched: Arc<AtomicU64>,
-    /// Threads that serve clients' reads for the log shard under memory pressure.
-    pub reads: Rc<Pool>,
 }
 
 impl Prefetcher {
-    /// Creates the thread pools for prefetching and for clients' reads. `cpus` has the CPU of each shard, the log shard's first.
+    /// Creates the thread pool for prefetching. `cpus` has the CPU of each shard, the log shard's first.
     pub fn new(cpus: &[usize]) -> Self {
         let others = &cpus[usize::from(limits::is_log_shard_dedicated(cpus.len()))..];
         Self {
             pressure: Cell::default(),
             pages: Pool::new("urd-prefetch", PREFETCH_THREADS, others.to_vec()),
             prefetched: Arc::default(),
-            reads: Rc::new(Pool::new("urd-read", READ_THREADS, cpus.to_vec())),
         }
     }
 

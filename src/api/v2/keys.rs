@@ -160,7 +160,7 @@ async fn write<N: Log>(
     }
     if method != Method::DELETE && quota::is_exceeded(node, quota::v2_cost(&change)) {
         response_to(|reply| quota::refuse(node, reply)).await.ok();
-        return Err(internal(&Unavailable::NoSpace.into()));
+        return Err(internal(&quota::refusal(node).into()));
     }
     let outcome = node.propose_v2(change).await;
     // If the proposal was dropped without an outcome, it may still have been applied. `TimedOut` leaves that open.

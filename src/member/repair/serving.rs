@@ -3,41 +3,56 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use urd_base::ids::MemberId;
+use urd_base::ids::{Index, MemberId, Term};
+use urd_wal::Log;
 use urd_wal::disk::Disk;
 
 use super::pieces::{Offer, Wanted, entry_before};
-use crate::waiters::MemberDriver;
-use crate::world::World;
+use crate::peer_request::PeerResponse;
+use crate::waiters::{MemberDriver, Ticket};
+use crate::world::{Event, Prefetched, World};
 
 /// Accepted snapshot requests of members under repair, until the snapshots are sent. At most one for each member.
 #[derive(Default)]
 pub(crate) struct Orders(BTreeMap<MemberId, Offer>);
 
 impl Orders {
-    /// Serves `to`, a member under repair, with a history record, a log entry, or the offer of a snapshot. `None` if unavailable.
-    pub(crate) fn serve<D: Disk>(
+    /// Serves `to`, a member under repair, with a history record, a log entry, or the offer of a snapshot. Other threads read
+    /// the first two.
+    pub(crate) fn serve<W: World>(
         &mut self,
-        driver: &mut MemberDriver<D>,
+        world: &W,
+        driver: &mut MemberDriver<W::Disk>,
+        ticket: Ticket,
         to: MemberId,
         wanted: Wanted,
-    ) -> Option<Bytes> {
-        let (view, term) = (driver.published(), driver.node().term());
-        view.members().get(to)?;
-        let index = match wanted {
-            Wanted::Change(id) => return view.snapshot().record(id).map(Bytes::copy_from_slice),
+    ) {
+        let view = driver.published().clone();
+        if view.members().get(to).is_none() {
+            return world.respond_to_peer(ticket, PeerResponse::Repair(None));
+        }
+        let offered = match wanted {
+            Wanted::Change(id) => {
+                return world.prefetch(move || {
+                    let piece = view.snapshot().record(id).map(Bytes::copy_from_slice);
+                    Prefetched::Piece { ticket, piece }
+                });
+            }
             Wanted::EntryBefore { index, term } => {
-                return entry_before(|at| driver.writer().read_entry(at), index, term);
+                let found = read_entry_before(driver.writer().log(), index, term);
+                return world.spawn(async move {
+                    Event::Prefetched(Prefetched::Piece { ticket, piece: found.await })
+                });
             }
             Wanted::Snapshot { floor, of_leader } => {
                 let is_wanted = driver.node().leads() || !of_leader;
-                Some(view.applied()).filter(|applied| is_wanted && *applied >= floor)?
+                Some(view.applied()).filter(|applied| is_wanted && *applied >= floor)
             }
-            Wanted::FreshSnapshot => driver.append_empty_entry()?,
+            Wanted::FreshSnapshot => driver.append_empty_entry(),
         };
-        let offer = Offer { index, term };
-        self.0.insert(to, offer);
-        Some(offer.encode())
+        let offer = offered.map(|index| Offer { index, term: driver.node().term() });
+        self.0.extend(offer.map(|offer| (to, offer)));
+        world.respond_to_peer(ticket, PeerResponse::Repair(offer.map(Offer::encode)));
     }
 
     /// Sends the snapshots that members under repair have requested, each once the raft index offered for it is published here.
@@ -50,5 +65,20 @@ impl Orders {
                 world.send_snapshot(message, view);
             }
         }
+    }
+}
+
+/// [`entry_before`], with the two entries that it may need from the log's files.
+fn read_entry_before<D: Disk>(
+    log: &Log<D>,
+    index: Index,
+    term: Term,
+) -> impl Future<Output = Option<Bytes>> + use<D> {
+    let before = log.read_entry(index.0.saturating_sub(1));
+    let same = log.read_entry(index.0);
+    async move {
+        let before = before.await.map(Bytes::from);
+        let same = same.await.map(Bytes::from);
+        entry_before(|at| if at == index.0 { same.clone() } else { before.clone() }, index, term)
     }
 }

@@ -27,7 +27,7 @@ use urd_member::{Event, PeerEvent, snapshots};
 use urd_runtime as runtime;
 use urd_store::View;
 use urd_store::storage::Stream;
-use urd_wal::disk::Disk;
+use urd_wal::disk::ReadDisk;
 
 use super::inbox::Inbox;
 use crate::peer::{SnapshotReader, Transport};

@@ -170,6 +170,10 @@ impl World for ServerWorld {
         let bytes = published.sizes.bytes_in_use;
         shared.compaction_hashes.hash_if_compacted(view, bytes, &shared.cpus);
         shared.bytes_in_use.store(bytes, Relaxed);
+        shared.refuses_growth.store(published.refuses_growth, Relaxed);
+        shared
+            .reads_aside
+            .store(published.is_disk_stalled || self.inbox.prefetcher.is_on(), Relaxed);
         let is_migrating = view.mirror().is_some() || shared.migration.is_on();
         shared.published.store(Arc::new(published));
         shared.is_auth_enabled.store(now.auth.0, Relaxed);

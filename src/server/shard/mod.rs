@@ -60,6 +60,8 @@ pub use self::shared::Shared;
 /// While a shard is at half of its limit of waiting writes, a connection with more requests in progress than this gets "too many
 /// requests", so that other connections find capacity.
 const REQUESTS_OF_A_BUSY_CONNECTION_MAX: usize = 5_000;
+/// Most threads that serve a shard's reads while those may wait for the disk.
+const READ_THREADS: usize = 8;
 /// Interval at which requests are checked for timeouts.
 const TIMEOUT_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -86,6 +88,8 @@ pub struct Shard {
     ranges: Cell<u64>,
     /// The thread pool for CPU-heavy work that would block this shard's executor.
     computing: Pool,
+    /// The thread pool for reads of the store that may wait for the disk.
+    reading: Rc<Pool>,
     draining: watch::Sender<bool>,
 }
 
@@ -108,6 +112,7 @@ impl Shard {
             leader: LeaderWatch::default(),
             ranges: Cell::new(0),
             computing: Pool::in_background("urd-compute", 1, shared.cpus.clone()),
+            reading: Rc::new(Pool::new("urd-read", READ_THREADS, shared.cpus.clone())),
             draining: watch::Sender::new(false),
             shared,
         })

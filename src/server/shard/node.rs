@@ -30,7 +30,6 @@ use crate::api::samples::Sample;
 use crate::api::state::ShardState;
 use crate::logging;
 use crate::rpc::reply::{Reply, Respond};
-use crate::server::mesh::uplink::Uplink;
 
 impl State for Shard {
     fn is_starting(&self) -> bool {
@@ -60,6 +59,10 @@ impl State for Shard {
     fn bytes_in_use(&self) -> u64 {
         self.shared.bytes_in_use.load(Relaxed)
     }
+
+    fn refuses_growth(&self) -> bool {
+        self.shared.refuses_growth.load(Relaxed)
+    }
 }
 
 impl Tasks for Shard {
@@ -76,19 +79,14 @@ impl Tasks for Shard {
     }
 
     fn reads_aside(&self) -> bool {
-        matches!(&self.uplink, Uplink::Local(inbox) if inbox.prefetcher.is_on())
+        self.shared.reads_aside.load(Relaxed)
     }
 
     fn aside<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static {
-        let pool = match &self.uplink {
-            Uplink::Local(inbox) if inbox.prefetcher.is_on() => {
-                Some(Rc::clone(&inbox.prefetcher.reads))
-            }
-            _ => None,
-        };
+        let pool = if self.reads_aside() { Some(Rc::clone(&self.reading)) } else { None };
         async move {
             match pool {
                 Some(pool) => pool.run(read).await,

@@ -67,6 +67,10 @@ pub struct Shared {
     pub watching: Vec<Watching>,
     /// Bytes of the store that count against the quota: its size without the free space.
     pub bytes_in_use: AtomicU64,
+    /// A copy of [`Published::refuses_growth`], so that puts need not load the published state.
+    pub refuses_growth: AtomicBool,
+    /// Whether a read of the store may wait for the disk: under memory pressure, and while the disk stalls.
+    pub reads_aside: AtomicBool,
     /// Counts the defragmentations of the store that shards have requested, and those that are done.
     pub defragment: Arc<Requests>,
     /// The progress of shards and log writes, for the service manager's watchdog.

@@ -95,6 +95,8 @@ pub fn shared(
         placement: Placement::new(cpus.len()),
         watching: cpus.iter().map(|_| Watching::default()).collect(),
         bytes_in_use: AtomicU64::new(0),
+        refuses_growth: AtomicBool::new(false),
+        reads_aside: AtomicBool::new(false),
         defragment: Arc::default(),
         progress: Progress::new(cpus.len()),
     })

@@ -52,6 +52,19 @@ pub trait ReadDisk {
     /// Maps the bytes in `range`, which must lie within the file. Blocks the thread. An unreadable sector makes this call fail,
     /// instead of raising SIGBUS at a later access.
     fn map(&self, name: &str, range: Range<u64>) -> io::Result<Self::Map>;
+
+    /// Copies the bytes in `range`, which must lie within the file. Blocks the thread only if [`ReadDisk::compute`] does.
+    fn read(&self, name: &str, range: Range<u64>) -> impl Future<Output = io::Result<Vec<u8>>> {
+        async { Ok(self.map(name, range)?.as_ref().to_vec()) }
+    }
+
+    /// Runs work that takes long or reads files: inline by default, on another thread in the server's implementation.
+    fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> {
+        async { work() }
+    }
 }
 
 /// A directory, for reading and writing. Clones refer to the same directory.
@@ -89,14 +102,6 @@ pub trait Disk: ReadDisk + Clone + 'static {
     }
 
     fn sync_directory(&self) -> impl Future<Output = io::Result<()>>;
-
-    /// Runs work that takes long or reads mapped files: inline by default, on another thread in the server's implementation.
-    fn compute<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> impl Future<Output = T> {
-        async { work() }
-    }
 }
 
 pub trait File: 'static {

@@ -14,6 +14,14 @@ use super::{Listed, ReadDisk};
 /// A directory on a real file system. Every implementor gets the same implementation of `ReadDisk`.
 pub trait Directory {
     fn directory(&self) -> &Path;
+
+    /// Runs `work`, which may wait for the disk.
+    fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> {
+        async { work() }
+    }
 }
 
 impl<D: Directory> ReadDisk for D {
@@ -24,13 +32,8 @@ impl<D: Directory> ReadDisk for D {
     }
 
     async fn list(&self) -> io::Result<Vec<Listed>> {
-        let mut files = Vec::new();
-        for entry in fs::read_dir(self.directory())? {
-            let entry = entry?;
-            let bytes = entry.metadata()?.len();
-            files.push(Listed { name: entry.file_name().to_string_lossy().into_owned(), bytes });
-        }
-        Ok(files)
+        let directory = self.directory().to_owned();
+        self.run(move || list(&directory)).await
     }
 
     fn file_path(&self, name: &str) -> Option<PathBuf> {
@@ -40,6 +43,28 @@ impl<D: Directory> ReadDisk for D {
     fn map(&self, name: &str, range: Range<u64>) -> io::Result<Mapped> {
         Mapped::open(&self.directory().join(name), range)
     }
+
+    async fn read(&self, name: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
+        let path = self.directory().join(name);
+        self.run(move || Ok(Mapped::open(&path, range)?.as_ref().to_vec())).await
+    }
+
+    fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> {
+        self.run(work)
+    }
+}
+
+fn list(directory: &Path) -> io::Result<Vec<Listed>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let bytes = entry.metadata()?.len();
+        files.push(Listed { name: entry.file_name().to_string_lossy().into_owned(), bytes });
+    }
+    Ok(files)
 }
 
 /// An existing directory, for reading only.

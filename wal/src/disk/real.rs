@@ -196,16 +196,26 @@ impl<T: Threads> File for RealFile<T> {
     }
 
     async fn close(self) -> io::Result<()> {
-        match self.ring {
-            Some(ring) => ring.close().await,
-            None => Ok(()),
+        let Self { ring, file, disk } = self;
+        if let Some(ring) = ring {
+            ring.close().await?;
         }
+        // Closing a file can wait for the file system's journal, or for a server.
+        disk.0.threads.run(move || drop(file)).await;
+        Ok(())
     }
 }
 
-impl<T> read_only::Directory for RealDisk<T> {
+impl<T: Threads> read_only::Directory for RealDisk<T> {
     fn directory(&self) -> &Path {
         &self.0.path
+    }
+
+    fn run<R: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> R + Send + 'static,
+    ) -> impl Future<Output = R> {
+        self.0.threads.run(work)
     }
 }
 
@@ -256,13 +266,6 @@ impl<T: Threads> Disk for RealDisk<T> {
     async fn remove_gradually(&self, name: &str) -> io::Result<()> {
         let path = self.0.path.join(name);
         self.0.threads.run_in_order(move || gradual::remove(&path)).await
-    }
-
-    fn compute<R: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> R + Send + 'static,
-    ) -> impl Future<Output = R> {
-        self.0.threads.run(work)
     }
 
     async fn sync_directory(&self) -> io::Result<()> {

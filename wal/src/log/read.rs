@@ -31,6 +31,23 @@ impl<D: Disk> Log<D> {
     ) -> Result<Vec<(u64, Vec<u8>)>, ReadError> {
         self.entries().read(lo, hi, bytes_max)
     }
+
+    /// Reads the payload of the entry at `index` without blocking the thread. The result is `None` if the entry is missing,
+    /// damaged or not durable, or if its segment is recycled meanwhile.
+    pub fn read_entry(&self, index: u64) -> impl Future<Output = Option<Vec<u8>>> + use<D> {
+        let entries = self.entries();
+        let run = entries.run(index, index.saturating_add(1), 1).unwrap_or_default();
+        let found = run.first().map(|location| (*location, entries.salt(location)));
+        let disk = self.disk.clone();
+        async move {
+            let (location, salt) = found?;
+            let start = u64::from(location.offset);
+            let end = start + frame_bytes(location.bytes as usize) as u64;
+            let bytes =
+                disk.read(&segment::segment_name(location.segment), start..end).await.ok()?;
+            verify(&disk, index, &location, salt, &bytes).ok().map(<[u8]>::to_vec)
+        }
+    }
 }
 
 impl<D: ReadDisk> Entries<'_, D> {
@@ -111,40 +128,44 @@ impl<D: ReadDisk> Entries<'_, D> {
         };
         let start = u64::from(first.offset);
         let end = u64::from(last.offset) + frame_bytes(last.bytes as usize) as u64;
-        let segment = self.segments.iter().find(|segment| segment.id == first.segment);
-        let segment = segment.expect("invariant: an indexed entry is in a segment of the log");
+        let salt = self.salt(first);
         let name = segment::segment_name(first.segment);
         let map = self.disk.map(&name, start..end).map_err(failed(self.disk, "read", &name))?;
         for (index, location) in (lo..).zip(run) {
             let at = u64::from(location.offset) - start;
             let rest = map.as_ref().get(at as usize..).unwrap_or_default();
-            let payload = self.verify(index, location, segment.salt, rest)?;
+            let payload = verify(self.disk, index, location, salt, rest)?;
             entries.push((index, payload.to_vec()));
         }
         Ok(())
     }
 
-    /// Returns the payload of the entry whose frame begins `bytes`. The frame was valid when it was written or when the log was
-    /// opened, but may have been damaged since.
-    fn verify<'b>(
-        &self,
-        index: u64,
-        location: &Location,
-        salt: u32,
-        bytes: &'b [u8],
-    ) -> Result<&'b [u8], Damage> {
-        let damage = |found: String| Damage {
-            file: self.disk.path(&segment::segment_name(location.segment)),
-            offset: u64::from(location.offset),
-            found,
-            expected: format!("entry {index} of {} bytes", location.bytes),
-        };
-        let frame = Frame::decode(bytes, salt).map_err(|fault| damage(fault.to_string()))?;
-        let Frame { kind, segment, payload, .. } = frame;
-        let expected = (Kind::Entry, index, location.segment, location.bytes as usize);
-        if (kind, frame.index, segment, payload.len()) != expected {
-            return Err(damage(format!("{kind:?} {} of {} bytes", frame.index, payload.len())));
-        }
-        Ok(payload)
+    fn salt(&self, location: &Location) -> u32 {
+        let segment = self.segments.iter().find(|segment| segment.id == location.segment);
+        segment.expect("invariant: an indexed entry is in a segment of the log").salt
     }
+}
+
+/// Returns the payload of the entry whose frame begins `bytes`. The frame was valid when it was written or when the log was
+/// opened, but may have been damaged since.
+fn verify<'b>(
+    disk: &impl ReadDisk,
+    index: u64,
+    location: &Location,
+    salt: u32,
+    bytes: &'b [u8],
+) -> Result<&'b [u8], Damage> {
+    let damage = |found: String| Damage {
+        file: disk.path(&segment::segment_name(location.segment)),
+        offset: u64::from(location.offset),
+        found,
+        expected: format!("entry {index} of {} bytes", location.bytes),
+    };
+    let frame = Frame::decode(bytes, salt).map_err(|fault| damage(fault.to_string()))?;
+    let Frame { kind, segment, payload, .. } = frame;
+    let expected = (Kind::Entry, index, location.segment, location.bytes as usize);
+    if (kind, frame.index, segment, payload.len()) != expected {
+        return Err(damage(format!("{kind:?} {} of {} bytes", frame.index, payload.len())));
+    }
+    Ok(payload)
 }

@@ -414,7 +414,7 @@ fn own_members<N: Upkeep>(node: &N) -> Result<String, String> {
 fn quota_left<N: State>(node: &Rc<N>) -> Result<String, String> {
     let (quota, used) = (node.state().limits.quota_bytes, node.bytes_in_use());
     let text = format!("{used} bytes are in use, --quota-backend-bytes is {quota}");
-    if quota::is_exceeded(node, 1) { Err(text) } else { Ok(text) }
+    if quota::exceeds(quota, used, 1) { Err(text) } else { Ok(text) }
 }
 
 async fn lag<N: Tasks>(node: &N, revision: i64) -> Result<String, String> {

@@ -51,6 +51,11 @@ impl Disks {
         self.oldest_write.stuck_at.is_some()
     }
 
+    /// Whether a WAL write has been in flight for a whole tick.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.oldest_write.ticks > 0
+    }
+
     /// Number of whole raft ticks for which the oldest unfinished WAL write has been in flight.
     pub fn write_ticks(&self) -> u32 {
         u32::try_from(self.oldest_write.ticks).unwrap_or(u32::MAX)

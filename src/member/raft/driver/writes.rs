@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
 use urd_base::ids::Index;
 use urd_base::limits;
@@ -72,11 +71,6 @@ impl<D: Disk> LogWriter<D> {
     /// Whether the log has space for entries with `bytes` of data in total. If not, retry after a segment was prepared.
     pub fn has_space(&self, entries: usize, bytes: usize) -> bool {
         self.log.has_space(entries * ENTRY_HEAD_BYTES + bytes)
-    }
-
-    /// The encoded entry at `index`, from the log on disk. `None` if it is missing, damaged or not durable.
-    pub(crate) fn read_entry(&self, index: u64) -> Option<Bytes> {
-        Some(self.log.read(index, index.checked_add(1)?, 1).ok()?.pop()?.1.into())
     }
 
     /// Number of `Ready`s and sync markers that are not durable.

@@ -115,6 +115,8 @@ impl Process {
             committed: driver.node().committed(),
             sizes: driver.statistics(),
             is_disk_full: false,
+            refuses_growth: false,
+            is_disk_stalled: false,
             slow_disks: Arc::default(),
             sheds_clients: false,
             unapplied_marks: driver.unapplied_marks(),

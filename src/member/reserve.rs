@@ -1,0 +1,49 @@
+//! Space that the member keeps on its disk, so that deletions can free a volume that is full.
+//!
+//! Only a checkpoint deletes the files of compacted data, and it has to write files first. So the member holds a file that has
+//! no contents, and removes it when a checkpoint finds no space. Each complete checkpoint tries to bring it back. While a majority
+//! lacks its reserve, requests that add data are refused, and all others go on.
+
+use std::io;
+
+use urd_engine::Done;
+use urd_wal::disk::{Disk, File};
+
+/// A start removes this file, like all others whose names begin with that of the manifest. Earlier releases do so, too.
+const FILE: &str = "checkpoint.reserve";
+/// Space for a checkpoint, and for the rewrite of one file of the history.
+const BYTES_MAX: u64 = 128 << 20;
+/// The reserve is a multiple of this size. A smaller store has none, since deletions would free little.
+const STEP_BYTES: u64 = 8 << 20;
+
+/// Gives up the reserve if `checkpoint` has found no space, and otherwise sizes it for a store with `bytes_in_use`.
+/// Returns whether the member has its reserve.
+pub(super) async fn adjust(disk: &impl Disk, checkpoint: &Done, bytes_in_use: u64) -> bool {
+    let bytes = bytes_in_use.min(BYTES_MAX) / STEP_BYTES * STEP_BYTES;
+    if checkpoint.has_found_no_space() {
+        release(disk).await;
+        return false;
+    }
+    if bytes == 0 {
+        release(disk).await;
+        return true;
+    }
+    let Err(error) = allocate(disk, bytes).await else { return true };
+    release(disk).await;
+    // Other errors say nothing about space, and are reported by the next checkpoint if they last.
+    !urd_wal::is_full(&error)
+}
+
+async fn allocate(disk: &impl Disk, bytes: u64) -> io::Result<()> {
+    let file = disk.open_cached(FILE).await?;
+    file.allocate(bytes).await?;
+    file.truncate(bytes).await?;
+    file.close().await
+}
+
+async fn release(disk: &impl Disk) {
+    // The file is usually missing. The sync makes its blocks available on a file system with a journal.
+    if disk.remove(FILE).await.is_ok() {
+        disk.sync_directory().await.ok();
+    }
+}
