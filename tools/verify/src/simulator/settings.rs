@@ -44,6 +44,10 @@ pub enum Canary {
     RespondBeforePublish,
     /// A member that has lost its log takes any member's snapshot, and votes before it has caught up.
     VoteTooEarly,
+    /// A member that suspects a peer grants every request for its vote.
+    VoteOnSuspicion,
+    /// A member that takes itself for the leader serves linearizable reads without asking a majority.
+    ReadAtDeposedLeader,
 }
 
 /// Delays and losses of messages.
@@ -343,6 +347,15 @@ impl Settings {
                     back_at_once: true,
                     ..Faults::default()
                 };
+            }
+            Some(Canary::VoteOnSuspicion) => {
+                (self.members, self.pre_vote) = (3, true);
+                self.duration = 1000 * self.tick;
+                *faults = Faults { kill: 20, suspect: 10, cut: 10, ..Faults::default() };
+            }
+            Some(Canary::ReadAtDeposedLeader) => {
+                (self.members, self.pre_vote) = (3, true);
+                *faults = Faults { suspect: 20, isolate: 10, ..Faults::default() };
             }
             Some(Canary::ApplyTwice | Canary::SkipTailCheck) => {
                 (faults.kill, faults.power) = (20, 10);

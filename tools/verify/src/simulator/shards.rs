@@ -91,9 +91,7 @@ impl Shards {
     ) {
         let nth = id as usize % self.shards.len();
         match call {
-            Call::Read(request)
-                if request.serializable || self.settings.canary == Some(Canary::StaleRead) =>
-            {
+            Call::Read(request) if request.serializable || self.skips_read_index(published) => {
                 self.read(published, id, user, &request);
             }
             Call::Read(request) => self.shards[nth].batches.add_read((id, user, request)),
@@ -115,6 +113,17 @@ impl Shards {
                 let caller = access::caller(&published.view, user);
                 self.propose(nth, Owner::Call(id), caller, &command);
             }
+        }
+    }
+
+    /// Whether a planted bug serves a linearizable read at once.
+    fn skips_read_index(&self, published: &Published) -> bool {
+        let leads = published.leader.is_some_and(|leader| leader.0 == self.member);
+        let is_current = published.view.term() == published.term;
+        match self.settings.canary {
+            Some(Canary::StaleRead) => true,
+            Some(Canary::ReadAtDeposedLeader) => leads && is_current,
+            _ => false,
         }
     }
 

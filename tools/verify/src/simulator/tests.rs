@@ -137,6 +137,16 @@ fn finds_a_repaired_member_that_votes_too_early() {
 }
 
 #[test]
+fn finds_a_vote_on_suspicion() {
+    finds(Canary::VoteOnSuspicion, 0);
+}
+
+#[test]
+fn finds_a_read_at_a_deposed_leader() {
+    finds(Canary::ReadAtDeposedLeader, 0);
+}
+
+#[test]
 fn damage_on_one_member_and_on_all_is_repaired() {
     for name in ["files-are-damaged", "all-members-are-damaged"] {
         let scenario = scenarios::Scenario::find(name).expect("it is there");

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fastrand::Rng;
-use raft::eraftpb::Message;
+use raft::eraftpb::{Message, MessageType};
 use urd_base::history::DiskId;
 use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::version::Version;
@@ -272,7 +272,16 @@ impl World for SimulatedWorld {
             || self.sites.acts(Site::LateWatchers)
     }
 
-    fn send(&self, messages: Vec<Message>) {
+    fn send(&self, mut messages: Vec<Message>) {
+        let suspects = !self.peers.borrow().gone.is_empty();
+        if suspects && self.settings.canary == Some(Canary::VoteOnSuspicion) {
+            for message in &mut messages {
+                message.reject &= !matches!(
+                    message.get_msg_type(),
+                    MessageType::MsgRequestPreVoteResponse | MessageType::MsgRequestVoteResponse
+                );
+            }
+        }
         self.effects.borrow_mut().messages.extend(messages);
     }
 
