@@ -95,11 +95,24 @@ impl Cluster {
         flags: &[&str],
         security: Security,
     ) -> io::Result<Cluster> {
+        Cluster::start_placed(program, root, count, flags, security, |_, _| {})
+    }
+
+    /// [`Cluster::start`], where `place` first gives each member another network or data directory.
+    pub fn start_placed(
+        program: &Program,
+        root: &Path,
+        count: usize,
+        flags: &[&str],
+        security: Security,
+        place: impl Fn(usize, &mut Member),
+    ) -> io::Result<Cluster> {
         fs::create_dir_all(root)?;
         let directory =
             tempfile::Builder::new().prefix("data-").tempdir_in(std::path::absolute(root)?)?;
         let mut members: Vec<Member> =
             (0..count).map(|nth| Member::new(directory.path(), nth)).collect();
+        members.iter_mut().enumerate().for_each(|(nth, member)| place(nth, member));
         let certificates = match security {
             Security::Plain => None,
             Security::Tls => {
@@ -235,16 +248,28 @@ impl Cluster {
         Ok(signalled)
     }
 
+    /// Sends SIGTERM to all members at once, starts them again, and waits for a leader.
+    pub fn restart_all(&mut self) -> io::Result<()> {
+        self.members.iter().for_each(Member::terminate);
+        for mut child in self.members.iter_mut().filter_map(|member| member.child.take()) {
+            child.wait(STOP_TIMEOUT)?;
+        }
+        (0..self.members.len()).try_for_each(|nth| self.launch(nth))?;
+        (0..self.members.len()).try_for_each(|nth| self.wait_until_healthy(nth))
+    }
+
+    /// The leader's term.
+    pub fn term(&self) -> io::Result<u64> {
+        self.wait(LEADER_TIMEOUT, 0, "no member leads", |statuses| {
+            let leader = members::leader(statuses.iter().map(Option::as_ref))?;
+            Some(statuses[leader].as_ref()?.raft_term)
+        })
+    }
+
     /// Freezes member `nth` with SIGSTOP. Returns the time after the signal.
     pub fn pause(&mut self, nth: usize) -> Instant {
         self.members[nth].pause();
         Instant::now()
-    }
-
-    /// Lets a frozen member continue, and waits until it has caught up.
-    pub fn resume(&mut self, nth: usize) -> io::Result<()> {
-        self.members[nth].resume();
-        self.wait_until_caught_up(nth)
     }
 
     /// Starts member `nth` again on its data, and waits until it has caught up.

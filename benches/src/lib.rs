@@ -5,7 +5,7 @@
 //! | [`cargo`] | finds or builds the programs |
 //! | [`cluster`] | a server or cluster with fresh data |
 //! | [`workload`], [`trial`] | one load of `benchmark` on one fresh cluster |
-//! | [`prober`] | continuous puts, for `failover` |
+//! | [`prober`] | continuous puts and gets, for `failover` |
 //! | [`statistics`], [`judge`], [`rounds`] | figures and verdicts of many trials |
 //! | [`floor`] | the latency of bare members |
 //! | [`table`] | output |

@@ -1,189 +1,250 @@
-//! A client that puts continuously at all members of a cluster, and records the acknowledged puts.
+//! Clients that put and get continuously, and record the times of their responses.
 //!
-//! Each member gets puts at a fixed rate, whether or not earlier ones have a response. So a put that a member holds
-//! back, because it was forwarded to a dead leader, does not delay the next one. The result is that of a client that
-//! tries all endpoints, with the precision of the rate. The load is light.
+//! Each member gets puts and linearizable gets at a fixed rate, whether or not earlier ones have a response. So a request that a
+//! member holds back, because it was forwarded to a dead leader, does not delay the next one. The load is light.
 
 use std::cell::Cell;
-use std::io;
+use std::io::{self, BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
-use urd_proto::etcdserverpb::PutRequest;
+
+use urd_proto::etcdserverpb::{PutRequest, RangeRequest};
 use urd_tools::grpc::channel::Channel;
 use urd_tools::grpc::connection::Keep;
 use urd_tools::grpc::dial::Dial;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::unary::framed;
+use urd_tools::process::Child;
 use urd_tools::runtime::{self, Executor, Timer};
 
-/// Interval of puts to the same member. The other members' puts are in between.
+/// Interval of requests of one kind to the same member. It is also the shortest pause that can be measured.
 const PACE: Duration = Duration::from_millis(6);
-/// Maximum number of open puts at a member: as many as etcd has in the 7 s until it ends a request.
+/// Most open requests of one kind at a member: as many as etcd has in the 7 s until it ends a request.
 const UNDER_WAY_MAX: usize = 1500;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const VALUE_BYTES: usize = 256;
-/// Pause between checks for an acknowledgement.
-const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+/// The methods, in the order of [`Kind`].
+const METHODS: [&str; 2] = ["/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"];
 
-/// Runs in a thread until dropped.
-pub struct Prober {
-    shared: Arc<Shared>,
-    thread: Option<JoinHandle<()>>,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Put,
+    Get,
+}
+
+/// The end of a request.
+#[derive(Clone, Copy, Debug)]
+struct Outcome {
+    /// The number of the client, which is that of its member.
+    client: usize,
+    /// `None` if the request has failed.
+    success: Option<Kind>,
+    at: Instant,
 }
 
 #[derive(Default)]
 struct Shared {
-    acknowledged: Mutex<Vec<Acknowledged>>,
+    outcomes: Mutex<Vec<Outcome>>,
     stop: AtomicBool,
 }
 
-/// A put that was acknowledged.
-#[derive(Clone, Copy, Debug)]
-struct Acknowledged {
-    sent: Instant,
-    at: Instant,
+impl Shared {
+    fn outcomes(&self) -> MutexGuard<'_, Vec<Outcome>> {
+        self.outcomes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.stop.load(Ordering::SeqCst)
+    }
+}
+
+/// Clients that run until this is dropped.
+pub struct Prober {
+    shared: Arc<Shared>,
+    program: Option<Child>,
+    threads: Vec<JoinHandle<()>>,
 }
 
 impl Prober {
-    /// Starts the client and waits for the first acknowledged put.
-    pub fn start(endpoints: &[String]) -> io::Result<Prober> {
-        const FIRST_TIMEOUT: Duration = Duration::from_secs(10);
-        let endpoints: Vec<Endpoint> = endpoints
-            .iter()
-            .map(|endpoint| endpoint.parse())
-            .collect::<Result<_, _>>()
-            .map_err(io::Error::other)?;
-        let dials = endpoints.iter().map(dial).collect::<io::Result<Vec<Dial>>>()?;
-        let shared = Arc::new(Shared::default());
-        let of_thread = shared.clone();
-        // Created in the thread that uses it. Its error is sent back.
-        let (made, is_made) = std::sync::mpsc::sync_channel(1);
-        let thread = thread::spawn(move || match Executor::new() {
-            Ok(executor) => {
-                made.send(Ok(())).ok();
-                probe(&executor, dials, &of_thread);
-            }
-            Err(error) => {
-                made.send(Err(error)).ok();
-            }
-        });
-        let prober = Prober { shared, thread: Some(thread) };
-        is_made.recv().map_err(io::Error::other)??;
-        prober.first_after(Instant::now(), FIRST_TIMEOUT)?;
+    /// Starts a client at each member. Another thread keeps `load` further puts under way at each, which are not recorded.
+    pub fn start(endpoints: &[String], load: usize) -> io::Result<Prober> {
+        let dials = endpoints.iter().map(|it| dial(it)).collect::<io::Result<Vec<Dial>>>()?;
+        let mut prober = Prober { shared: Arc::default(), program: None, threads: Vec::new() };
+        prober.spawn(dials.clone(), probe);
+        if load > 0 {
+            prober.spawn(dials, move |channel, _, shared| burden(channel, load, shared));
+        }
         Ok(prober)
     }
 
-    /// Waits until a put sent after `begin` is acknowledged. Returns the time of the acknowledgement.
-    pub fn first_after(&self, begin: Instant, timeout: Duration) -> io::Result<Instant> {
-        loop {
-            if let Some(at) = first_after(&self.shared.acknowledged(), begin) {
-                return Ok(at);
+    /// Starts `program`, which is built from `benches/clientv3`, with all endpoints. It is client 0.
+    pub fn of_program(program: &Path, endpoints: &[String]) -> io::Result<Prober> {
+        let mut command = Command::new(program);
+        command.args(endpoints).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut program = Child::spawn(&mut command)?;
+        let output = BufReader::new(program.stdout.take().expect("invariant: it is a pipe"));
+        let shared = Arc::<Shared>::default();
+        let recorded = Arc::clone(&shared);
+        let thread = thread::spawn(move || {
+            for line in output.lines().map_while(Result::ok) {
+                let success = match line.as_str() {
+                    "put" => Some(Kind::Put),
+                    "get" => Some(Kind::Get),
+                    _ => None,
+                };
+                recorded.outcomes().push(Outcome { client: 0, success, at: Instant::now() });
             }
-            if begin.elapsed() >= timeout {
-                let late = format!("no put was acknowledged within {timeout:?}");
-                return Err(io::Error::new(io::ErrorKind::TimedOut, late));
-            }
-            thread::sleep(LOOK_INTERVAL);
-        }
+        });
+        Ok(Prober { shared, program: Some(program), threads: vec![thread] })
     }
 
-    /// The longest time without an acknowledgement from `begin` to now.
-    pub fn longest_gap(&self, begin: Instant) -> Duration {
-        longest_gap(&self.shared.acknowledged(), begin, Instant::now())
+    /// Starts a thread that runs `client` on a connection to each member, and connects again whenever that returns.
+    fn spawn<F: Future<Output = ()>>(
+        &mut self,
+        dials: Vec<Dial>,
+        client: impl Fn(Rc<Channel>, usize, Arc<Shared>) -> F + Copy + Send + 'static,
+    ) {
+        let shared = Arc::clone(&self.shared);
+        let serve = move |(member, dial): (usize, Dial)| {
+            let shared = Arc::clone(&shared);
+            runtime::spawn_local(async move {
+                while !shared.is_stopped() {
+                    if let Ok(channel) = Channel::connect(dial.clone()).await {
+                        client(Rc::new(channel), member, Arc::clone(&shared)).await;
+                    }
+                    Timer::new(PACE).await;
+                }
+            })
+        };
+        self.threads.push(thread::spawn(move || {
+            let clients = async {
+                let tasks: Vec<_> = dials.into_iter().enumerate().map(serve).collect();
+                for task in tasks {
+                    task.await;
+                }
+            };
+            match Executor::new() {
+                Ok(executor) => executor.run(clients),
+                // The caller notices that no request succeeds.
+                Err(error) => eprintln!("cannot start the clients: {error}"),
+            }
+        }));
     }
 
-    /// Clears the record.
-    pub fn forget(&self) {
-        self.shared.acknowledged().clear();
+    /// Whether each of `clients` has had a successful put and get after `begin`.
+    pub fn are_served(&self, clients: &[usize], begin: Instant) -> bool {
+        let outcomes = self.shared.outcomes();
+        let is_served = |client, kind| successes(&outcomes, client, kind).any(|at| at > begin);
+        clients.iter().all(|client| is_served(*client, Kind::Put) && is_served(*client, Kind::Get))
+    }
+
+    /// The longest time from `begin` to now in which one of `clients` had no successful request of this kind.
+    pub fn longest_pause(&self, clients: &[usize], kind: Kind, begin: Instant) -> Duration {
+        let outcomes = self.shared.outcomes();
+        let pause = |client: &usize| {
+            longest_gap(successes(&outcomes, *client, kind), begin, Instant::now())
+        };
+        clients.iter().map(pause).max().unwrap_or_default()
+    }
+
+    /// The number of requests of `clients` that have failed after `begin`.
+    pub fn failures(&self, clients: &[usize], begin: Instant) -> usize {
+        let has_failed =
+            |it: &&Outcome| it.success.is_none() && it.at > begin && clients.contains(&it.client);
+        self.shared.outcomes().iter().filter(has_failed).count()
     }
 }
 
 impl Drop for Prober {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::SeqCst);
-        if let Some(thread) = self.thread.take() {
-            // A panic of the thread is printed already. The caller gets a timeout.
+        self.program = None;
+        for thread in self.threads.drain(..) {
+            // A panic of the thread is printed already.
             thread.join().ok();
         }
     }
 }
 
-impl Shared {
-    fn acknowledged(&self) -> MutexGuard<'_, Vec<Acknowledged>> {
-        self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+fn successes(outcomes: &[Outcome], client: usize, kind: Kind) -> impl Iterator<Item = Instant> {
+    outcomes
+        .iter()
+        .filter(move |it| it.client == client && it.success == Some(kind))
+        .map(|it| it.at)
 }
 
-/// The first acknowledgement of a put sent after `begin`.
-fn first_after(acknowledged: &[Acknowledged], begin: Instant) -> Option<Instant> {
-    let after = acknowledged.iter().filter(|put| put.sent > begin);
-    after.map(|put| put.at).min()
-}
-
-/// The longest time between acknowledgements from `begin` to `end`.
-fn longest_gap(acknowledged: &[Acknowledged], begin: Instant, end: Instant) -> Duration {
-    let within = acknowledged.iter().map(|put| put.at).filter(|at| (begin..end).contains(at));
+/// The longest time from `begin` to `end` that has none of `times`.
+fn longest_gap(times: impl Iterator<Item = Instant>, begin: Instant, end: Instant) -> Duration {
+    let within = times.filter(|at| (begin..end).contains(at));
     let mut times: Vec<Instant> = within.chain([begin, end]).collect();
     times.sort_unstable();
     times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
 }
 
-fn dial(endpoint: &Endpoint) -> io::Result<Dial> {
-    endpoint.dial(&["/etcdserverpb.KV/Put"], CONNECT_TIMEOUT).map_err(io::Error::other)
+fn dial(endpoint: &str) -> io::Result<Dial> {
+    let endpoint: Endpoint = endpoint.parse().map_err(io::Error::other)?;
+    endpoint.dial(&METHODS, CONNECT_TIMEOUT).map_err(io::Error::other)
 }
 
-fn probe(executor: &Executor, dials: Vec<Dial>, shared: &Arc<Shared>) {
-    executor.run(async {
-        let members = dials.len() as u32;
-        let mut tasks = Vec::new();
-        for (nth, dial) in dials.into_iter().enumerate() {
-            let shared = shared.clone();
-            tasks.push(runtime::spawn_local(async move {
-                Timer::new(PACE * nth as u32 / members).await;
-                probe_member(nth, dial, shared).await;
-            }));
-        }
-        for task in tasks {
-            task.await;
-        }
-    });
+fn request(kind: Kind, key: String) -> Vec<u8> {
+    let key = key.into();
+    match kind {
+        Kind::Put => framed(&PutRequest {
+            key,
+            value: vec![b'v'; VALUE_BYTES].into(),
+            ..PutRequest::default()
+        }),
+        Kind::Get => framed(&RangeRequest { key, ..RangeRequest::default() }),
+    }
 }
 
-async fn probe_member(nth: usize, dial: Dial, shared: Arc<Shared>) {
-    let request = PutRequest {
-        key: format!("probe{nth}").into(),
-        value: vec![b'v'; VALUE_BYTES].into(),
-        ..PutRequest::default()
-    };
-    let message = framed(&request);
-    while !shared.stop.load(Ordering::SeqCst) {
-        if let Ok(channel) = Channel::connect(dial.clone()).await {
-            put_until_dead(&Rc::new(channel), &message, &shared).await;
+/// Starts a put and a get at each [`PACE`], until the connection or the prober ends.
+async fn probe(channel: Rc<Channel>, client: usize, shared: Arc<Shared>) {
+    let under_way = Rc::new(Cell::new(0));
+    while !channel.is_dead() && !shared.is_stopped() {
+        for kind in [Kind::Put, Kind::Get] {
+            if under_way.get() >= 2 * UNDER_WAY_MAX {
+                break;
+            }
+            under_way.update(|requests| requests + 1);
+            let under_way = Rc::clone(&under_way);
+            let channel = Rc::clone(&channel);
+            let shared = Arc::clone(&shared);
+            runtime::spawn_local(async move {
+                let message = request(kind, format!("probe{client}"));
+                let response = channel.call(kind as usize, message, Keep::Nothing).await;
+                under_way.update(|requests| requests - 1);
+                let success = response.outcome.ok().map(|_| kind);
+                shared.outcomes().push(Outcome { client, success, at: response.at });
+            })
+            .detach();
         }
         Timer::new(PACE).await;
     }
 }
 
-async fn put_until_dead(channel: &Rc<Channel>, message: &[u8], shared: &Arc<Shared>) {
-    let under_way = Rc::new(Cell::new(0));
-    while !channel.is_dead() && !shared.stop.load(Ordering::SeqCst) {
-        if under_way.get() < UNDER_WAY_MAX {
-            under_way.update(|puts| puts + 1);
-            let (under_way, shared) = (under_way.clone(), shared.clone());
-            let (channel, message, sent) = (channel.clone(), message.to_vec(), Instant::now());
-            runtime::spawn_local(async move {
-                let response = channel.call(0, message, Keep::Nothing).await;
-                under_way.update(|puts| puts - 1);
-                // Failed puts are the subject of the measurement, not errors.
-                if response.outcome.is_ok() {
-                    shared.acknowledged().push(Acknowledged { sent, at: response.at });
+/// Keeps `puts` under way, until the connection or the prober ends.
+async fn burden(channel: Rc<Channel>, puts: usize, shared: Arc<Shared>) {
+    for nth in 0..puts {
+        let channel = Rc::clone(&channel);
+        runtime::spawn_local(async move {
+            let message = request(Kind::Put, format!("load{nth}"));
+            while !channel.is_dead() {
+                let response =
+                    channel.call(Kind::Put as usize, message.clone(), Keep::Nothing).await;
+                if response.outcome.is_err() {
+                    Timer::new(PACE).await;
                 }
-            })
-            .detach();
-        }
+            }
+        })
+        .detach();
+    }
+    while !channel.is_dead() && !shared.is_stopped() {
         Timer::new(PACE).await;
     }
 }
@@ -193,16 +254,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_sent_afterwards_counts() {
+    fn a_gap_may_be_at_the_beginning_or_at_the_end() {
         let begin = Instant::now();
         let at = |ms| begin + Duration::from_millis(ms);
-        let put = |sent, acknowledged| Acknowledged { sent: at(sent), at: at(acknowledged) };
-        // The leader acknowledged the first one and then died.
-        let acknowledged = [put(0, 11), put(12, 40), put(15, 35), put(20, 50)];
-        assert_eq!(first_after(&acknowledged, at(10)), Some(at(35)));
-        assert_eq!(first_after(&acknowledged, at(20)), None);
-        assert_eq!(longest_gap(&acknowledged, at(10), at(52)), Duration::from_millis(24));
-        assert_eq!(longest_gap(&acknowledged, at(36), at(70)), Duration::from_millis(20));
-        assert_eq!(longest_gap(&[], at(10), at(52)), Duration::from_millis(42));
+        let times = || [11, 40, 35, 50].into_iter().map(at);
+        assert_eq!(longest_gap(times(), at(10), at(52)), Duration::from_millis(24));
+        assert_eq!(longest_gap(times(), at(36), at(70)), Duration::from_millis(20));
+        assert_eq!(longest_gap(times().take(0), at(10), at(52)), Duration::from_millis(42));
     }
 }

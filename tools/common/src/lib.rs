@@ -1,5 +1,6 @@
 //! Code that the programs in `tools` and `benches` share: command lines, endpoints, TLS and logins as etcdctl has them, a
-//! lean gRPC client, HTTP/1.1 requests, members as child processes and their status, and the load generator's report.
+//! lean gRPC client, HTTP/1.1 requests, members as child processes and their status, networks and disks with faults, and the load
+//! generator's report.
 //!
 //! # What it may know
 //!
@@ -16,6 +17,7 @@ pub mod flags;
 pub mod grpc;
 pub mod http;
 pub mod keys;
+pub mod lab;
 pub mod login;
 pub mod member;
 pub mod members;

@@ -12,5 +12,4 @@
 
 pub mod checkers;
 pub mod fuzz;
-pub mod lab;
 pub mod simulator;

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use fastrand::Rng;
 use serde_json::Value;
 use urd_proto::etcdserverpb as pb;
-use urd_verify::lab::disk;
+use urd_tools::lab::disk;
 
 use crate::harness::{
     Client, Cluster, FEW_ENTRIES, Launch, MANY_PUTS, Program, READY_TIMEOUT, SETTLE_TIMEOUT,

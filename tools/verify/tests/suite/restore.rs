@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 
 use serde_json::Value;
 use urd_proto::etcdserverpb as pb;
-use urd_verify::lab::disk;
+use urd_tools::lab::disk;
 
 use crate::harness::{
     Client, Cluster, Program, Server, built, etcdctl_path, put_request, scratch_directory,

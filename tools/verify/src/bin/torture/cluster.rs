@@ -11,11 +11,11 @@ use urd_proto::etcdserverpb::{
 use urd_runtime::Timer;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::unary::{UnaryError, call};
+use urd_tools::lab::disk;
+use urd_tools::lab::network::Network;
 use urd_tools::member::Member;
 use urd_tools::members;
 use urd_tools::server::log_end;
-use urd_verify::lab::disk;
-use urd_verify::lab::network::Network;
 
 /// Time for members to recover after the last fault.
 pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use urd_runtime::{Executor, Timer};
+use urd_tools::lab::network::Network;
 use urd_tools::server::built;
-use urd_verify::lab::network::Network;
 
 use crate::cli::Cli;
 use crate::cluster::{Cluster, SETTLE_TIMEOUT};

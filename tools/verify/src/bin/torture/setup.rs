@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 use tempfile::TempDir;
+use urd_tools::lab::disk::Disk;
+use urd_tools::lab::network::Namespaces;
 use urd_tools::process::Stat;
-use urd_verify::lab::disk::Disk;
-use urd_verify::lab::network::Namespaces;
 
 use crate::cli::Cli;
 

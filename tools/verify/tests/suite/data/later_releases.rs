@@ -18,7 +18,7 @@ use rustix::process::Signal;
 use tokio_stream::StreamExt as _;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
-use urd_verify::lab::run;
+use urd_tools::lab::run;
 
 use super::{NAME, PEER_URL, STOP_TIMEOUT, all, assert_eq_lines, history, leases, unpack};
 use crate::harness::{

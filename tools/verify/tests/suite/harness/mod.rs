@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use urd_verify::lab::disk::Disk;
+use urd_tools::lab::disk::Disk;
 
 pub(crate) use cluster::{Cluster, FEW_ENTRIES, MANY_PUTS, SETTLE_TIMEOUT, STEADY_LEADER};
 pub(crate) use grpc::{Client, get_request, put_request};

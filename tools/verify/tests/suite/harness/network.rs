@@ -1,4 +1,4 @@
-//! Tests in networks whose links can be cut ([`urd_verify::lab::network`]).
+//! Tests in networks whose links can be cut ([`urd_tools::lab::network`]).
 //!
 //! [`in_network`] creates the namespaces and runs the test program again in the hub with only the calling test.
 //!
@@ -6,8 +6,8 @@
 
 use std::process::Command;
 
+use urd_tools::lab::network::{self, Namespaces};
 use urd_tools::member::Member;
-use urd_verify::lab::network::{self, Namespaces};
 
 use super::{has_namespaces, run_again};
 

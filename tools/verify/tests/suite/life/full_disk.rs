@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::Instant;
 
 use urd_proto::etcdserverpb as pb;
-use urd_verify::lab::disk::{self, Disk};
-use urd_verify::lab::run;
+use urd_tools::lab::disk::{self, Disk};
+use urd_tools::lab::run;
 
 use crate::harness::grpc::{get_request, put_request};
 use crate::harness::{

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use urd_verify::lab::disk::Frozen;
+use urd_tools::lab::disk::Frozen;
 
 use super::full_disk::{DISK_BYTES, led_from};
 use crate::harness::grpc::put_request;

@@ -5,13 +5,16 @@
 //!
 //! It needs root, `ip` (iproute2) and `nft` (nftables).
 
+use std::fs::File;
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use urd_tools::member::Member;
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::run;
+use crate::member::Member;
 
 /// Ports in a namespace are always free.
 const CLIENT_PORT: u16 = 2379;
@@ -54,6 +57,14 @@ impl Network {
         format!("{}-hub", self.prefix)
     }
 
+    /// Moves the calling thread into the hub, and with it the threads and processes that it starts later.
+    pub fn enter_hub(&self) -> Result<(), String> {
+        let path = Path::new("/run/netns").join(self.hub());
+        let hub = File::open(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+        move_into_link_name_space(hub.as_fd(), Some(LinkNameSpaceType::Network))
+            .map_err(|error| format!("enter {}: {error}", path.display()))
+    }
+
     /// The address of member `nth` for clients and peers.
     pub fn address(nth: usize) -> String {
         format!("10.99.0.{}", 10 + nth)
@@ -75,6 +86,17 @@ impl Network {
     pub fn isolate(&self, nth: usize) -> Result<(), String> {
         let mut others = (0..self.members).filter(|other| *other != nth);
         others.try_for_each(|other| self.cut_both(nth, other))
+    }
+
+    /// Drops all packets from other members to `nth`, by one rule.
+    pub fn deafen(&self, nth: usize) -> Result<(), String> {
+        let members = format!("{}-{}", Self::address(0), Self::address(self.members - 1));
+        self.nft(nth, &["add", "rule", "inet", "urd", "input", "ip", "saddr", &members, "drop"])
+    }
+
+    /// Takes a member off the bridge for good, as if its machine were gone.
+    pub fn unplug(&self, nth: usize) -> Result<(), String> {
+        ip(&["-n", &self.hub(), "link", "set", &format!("member{nth}"), "nomaster"])
     }
 
     /// Restores all links.

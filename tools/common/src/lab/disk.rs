@@ -1,8 +1,10 @@
 //! Small ext4 file systems that can be filled or stalled, each in a file. They need root and a kernel that allows loop mounts.
 
 use std::fs::File;
+use std::io::Read;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
@@ -57,25 +59,32 @@ impl Drop for Disk {
     }
 }
 
-/// A file system whose writes wait until this is dropped.
+/// A file system whose writes wait until this is dropped, or until this process ends in any way.
 #[derive(Debug)]
 pub struct Frozen {
-    mount: PathBuf,
+    /// A shell that thaws the file system at the end of its standard input.
+    guard: Child,
 }
 
 impl Frozen {
     /// Stalls all writes to the file system at `mount`.
     pub fn new(mount: &Path) -> Result<Frozen, String> {
-        run(Command::new("fsfreeze").arg("--freeze").arg(mount))?;
-        Ok(Frozen { mount: mount.to_owned() })
+        let script = r#"fsfreeze --freeze "$0" || exit; trap '' PIPE; echo; read -r _; fsfreeze --unfreeze "$0""#;
+        let mut shell = Command::new("sh");
+        shell.args(["-c", script]).arg(mount).stdin(Stdio::piped()).stdout(Stdio::piped());
+        // In a group of its own, the shell does not get the terminal's Ctrl-C.
+        let guard = shell.process_group(0).spawn().map_err(|error| format!("sh: {error}"))?;
+        let mut frozen = Frozen { guard };
+        let output = frozen.guard.stdout.as_mut().expect("invariant: it is a pipe");
+        output.read_exact(&mut [0]).map_err(|_| format!("cannot freeze {}", mount.display()))?;
+        Ok(frozen)
     }
 }
 
 impl Drop for Frozen {
     fn drop(&mut self) {
-        if let Err(error) = run(Command::new("fsfreeze").arg("--unfreeze").arg(&self.mount)) {
-            eprintln!("{error}");
-        }
+        // Waiting closes the standard input first. The shell prints its own errors.
+        self.guard.wait().ok();
     }
 }
 
