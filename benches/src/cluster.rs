@@ -112,7 +112,11 @@ impl Cluster {
             tempfile::Builder::new().prefix("data-").tempdir_in(std::path::absolute(root)?)?;
         let mut members: Vec<Member> =
             (0..count).map(|nth| Member::new(directory.path(), nth)).collect();
-        members.iter_mut().enumerate().for_each(|(nth, member)| place(nth, member));
+        for (nth, member) in members.iter_mut().enumerate() {
+            place(nth, member);
+            let command = program.through(member);
+            member.through.extend(command);
+        }
         let certificates = match security {
             Security::Plain => None,
             Security::Tls => {
@@ -146,7 +150,6 @@ impl Cluster {
 
     fn launch(&mut self, nth: usize) -> io::Result<()> {
         let member = &mut self.members[nth];
-        member.through = self.program.through(member);
         let tls =
             self.certificates.as_ref().map_or(Vec::new(), |all| all.member_flags(&member.name));
         member.launch(&self.program.path, &[tls, self.flags.clone()].concat())

@@ -4,6 +4,8 @@ use clap::ValueEnum;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Fault {
+    /// No fault: the pauses that the machine and the load cause
+    None,
     /// Kill the leader
     Kill,
     /// Freeze the leader with SIGSTOP
@@ -33,6 +35,7 @@ pub enum Fault {
 impl Fault {
     pub fn description(self) -> &'static str {
         match self {
+            Self::None => "none",
             Self::Kill => "the leader is killed",
             Self::Freeze => "the leader is frozen",
             Self::Deaf => "the leader receives nothing",

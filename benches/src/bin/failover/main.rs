@@ -181,7 +181,12 @@ fn cells(
         let measured =
             thread::scope(|scope| scope.spawn(|| round::measure(setup, program, fault)).join());
         let pauses = measured.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-        eprintln!("{}, {}, {nth}/{times}: {:.0?}", program.name, fault.description(), pauses.puts);
+        eprintln!(
+            "{}, {}, {nth}/{times}: {} ms",
+            program.name,
+            fault.description(),
+            pauses.puts.as_millis()
+        );
         rounds.push(pauses);
     }
     let milliseconds = |pause: fn(&Pauses) -> Duration| {

@@ -61,8 +61,10 @@ pub fn measure(setup: &Setup<'_>, program: &Program, fault: Fault) -> io::Result
     if !prober.are_served(&clients, started) {
         return Err(io::Error::other("the clients are not served before the fault"));
     }
-    let (begun, _frozen) = site.inject(fault, leader, follower)?;
-    sleep(FAULT_MIN.saturating_sub(begun.elapsed()));
+    let (begun, frozen) = site.inject(fault, leader, follower)?;
+    // A member may serve beside a frozen disk at first, and stop later.
+    let observed = if frozen.is_some() { FAULT_MAX } else { FAULT_MIN };
+    sleep(observed.saturating_sub(begun.elapsed()));
     while begun.elapsed() < FAULT_MAX && !prober.are_served(&clients, Instant::now() - RECENT) {
         sleep(RECENT / 2);
     }
@@ -133,6 +135,7 @@ impl Site {
         let mut begun = Instant::now();
         let mut frozen = None;
         match fault {
+            Fault::None => {}
             Fault::Kill => _ = self.cluster.kill(leader)?,
             Fault::Freeze => _ = self.cluster.pause(leader),
             Fault::Stop => _ = self.cluster.terminate(leader)?,

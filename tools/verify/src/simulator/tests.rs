@@ -138,12 +138,12 @@ fn finds_a_repaired_member_that_votes_too_early() {
 
 #[test]
 fn finds_a_vote_on_suspicion() {
-    finds(Canary::VoteOnSuspicion, 0);
+    finds(Canary::VoteOnSuspicion, 77);
 }
 
 #[test]
 fn finds_a_read_at_a_deposed_leader() {
-    finds(Canary::ReadAtDeposedLeader, 0);
+    finds(Canary::ReadAtDeposedLeader, 1);
 }
 
 #[test]
