@@ -1,7 +1,7 @@
 # Shared by `calm` and `sites`: members in network namespaces of their own, with links that delay and lose packets.
-# It needs root, iproute2, curl, and Debian's vde-wirefilter. $URD is the server, with `urdctl` and `benchmark` beside it.
+# It needs root, iproute2, and Debian's vde-wirefilter and vde2. $URD is the server, with `urdctl` and `benchmark` beside it.
 
-[ -n "${OWN_NAMESPACES:-}" ] || OWN_NAMESPACES=1 exec unshare --net --mount bash "$0" "$@"
+[ -n "${OWN_NAMESPACES:-}" ] || OWN_NAMESPACES=1 exec unshare --net --mount-proc --pid --fork --kill-child bash "$0" "$@"
 fail() {
     echo "$*" >&2
     exit 2
@@ -43,11 +43,10 @@ host() {
     if [ $# = 1 ]; then
         ip link add name "port$1" type veth peer name "eth$1"
     else
-        command -v wirefilter >/dev/null || fail "there is no wirefilter: apt-get install vde-wirefilter"
-        # It ends with its standard input.
-        mkfifo "$T/console$1"
-        wirefilter -v "[tap://port$1]:[tap://eth$1]" "${@:2}" <>"$T/console$1" >/dev/null &
+        command -v wirefilter >/dev/null && command -v dpipe >/dev/null || fail "no wirefilter: apt-get install vde-wirefilter vde2"
+        dpipe vde_plug "tap://port$1" = wirefilter "${@:2}" = vde_plug "tap://eth$1" 2>"$T/link$1.log" &
         pids+=($!)
+        eventually ip link show "port$1"
         eventually ip link show "eth$1"
     fi
     ip link set "port$1" master hub up
