@@ -8,6 +8,7 @@ use super::global::Global;
 use super::kv::is_serializable;
 use super::methods::{MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, MEMBER_REMOVE, MEMBER_UPDATE};
 use super::print::Format;
+use super::scale;
 use crate::failure::Failure;
 use crate::go;
 use crate::output::print;
@@ -63,6 +64,10 @@ pub(crate) enum MemberCommand {
         #[arg(value_name = "MEMBER")]
         words: Vec<String>,
     },
+    /// Add and remove members, one at a time, until the cluster has those of a list
+    ///
+    /// Each new member joins as a learner, and must be started. A step that is not possible yet waits, and prints why.
+    Scale(scale::Args),
 }
 
 pub(crate) async fn run(global: &Global, command: MemberCommand) -> Result<(), Failure> {
@@ -79,6 +84,7 @@ pub(crate) async fn run(global: &Global, command: MemberCommand) -> Result<(), F
             printer.member_list(&Client::new(global)?.call(&MEMBER_LIST, &request).await?)
         }
         MemberCommand::Promote { words } => promote(global, &words).await,
+        MemberCommand::Scale(args) => scale::run(global, &args).await,
     }
 }
 

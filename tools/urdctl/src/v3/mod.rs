@@ -35,6 +35,7 @@ mod print;
 mod queue;
 mod revert;
 mod role;
+mod scale;
 mod scrub;
 mod session;
 mod snapshot;

@@ -1,0 +1,213 @@
+//! `member scale`: adds and removes members, one at a time, until the cluster has those of a list.
+//!
+//! Each step is chosen from the cluster's current members. So the command may be interrupted and repeated at any moment.
+
+use std::time::Duration;
+
+use urd_base::url::Url;
+use urd_proto::etcdserverpb as pb;
+
+use super::client::Client;
+use super::global::Global;
+use super::methods::{MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, MEMBER_REMOVE};
+use crate::failure::Failure;
+use crate::output::print;
+
+/// Pause after a step that has to wait.
+const PAUSE: Duration = Duration::from_millis(500);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The voters that the cluster shall have, as in --initial-cluster
+    #[arg(value_name = "NAME=PEER_URL,...", value_delimiter = ',', required = true, value_parser = Wanted::parse)]
+    wanted: Vec<Wanted>,
+    /// Only remove members
+    #[arg(long)]
+    only_remove: bool,
+    /// Keep members whose peer URLs do not contain this text
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    among: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Wanted {
+    name: String,
+    url: String,
+}
+
+impl Wanted {
+    fn parse(text: &str) -> Result<Self, String> {
+        let (name, url) = text.split_once('=').ok_or("write NAME=PEER_URL")?;
+        Ok(Self { name: name.to_owned(), url: Url::parse(url)?.to_string() })
+    }
+
+    fn is(&self, member: &pb::Member) -> bool {
+        member.peer_ur_ls.contains(&self.url)
+    }
+}
+
+#[derive(Debug, PartialEq)]
+enum Step<'a> {
+    Remove(&'a pb::Member),
+    Promote(&'a pb::Member),
+    Add(&'a Wanted),
+    Done,
+}
+
+impl Args {
+    /// Members are added before voters are removed, so that an exchange never lowers the redundancy.
+    fn next_step<'a>(&'a self, members: &'a [pb::Member]) -> Step<'a> {
+        let is_wanted = |member: &pb::Member| self.wanted.iter().any(|wanted| wanted.is(member));
+        let is_among =
+            |member: &pb::Member| member.peer_ur_ls.iter().any(|url| url.contains(&self.among));
+        let surplus = members.iter().filter(|member| !is_wanted(member) && is_among(member));
+        let last = surplus.max_by_key(|member| (member.is_learner, &member.peer_ur_ls));
+        let learner = members.iter().find(|member| member.is_learner && is_wanted(member));
+        let missing =
+            self.wanted.iter().find(|wanted| !members.iter().any(|member| wanted.is(member)));
+        match (last, learner, missing) {
+            (Some(member), ..) if member.is_learner || self.only_remove => Step::Remove(member),
+            _ if self.only_remove => Step::Done,
+            (_, Some(member), _) => Step::Promote(member),
+            (_, _, Some(wanted)) => Step::Add(wanted),
+            (Some(member), ..) => Step::Remove(member),
+            (None, None, None) => Step::Done,
+        }
+    }
+
+    fn check(&self, members: &[pb::Member]) -> Result<(), Failure> {
+        if members.iter().any(|member| self.wanted.iter().any(|wanted| wanted.is(member))) {
+            return Ok(());
+        }
+        Err(Failure::bad_arguments(
+            "the list has the peer URL of no current member: compare it with `member list`",
+        ))
+    }
+}
+
+pub(crate) async fn run(global: &Global, args: &Args) -> Result<(), Failure> {
+    for (nth, wanted) in args.wanted.iter().enumerate() {
+        if args.wanted[..nth]
+            .iter()
+            .any(|earlier| earlier.name == wanted.name || earlier.url == wanted.url)
+        {
+            return Err(Failure::bad_arguments(format!(
+                "{} is in the list twice: give one URL for each member",
+                wanted.name
+            )));
+        }
+    }
+    let client = Client::new(global)?;
+    let mut printed = String::new();
+    loop {
+        let reason =
+            match client.call(&MEMBER_LIST, &pb::MemberListRequest { linearizable: true }).await {
+                Ok(list) => {
+                    args.check(&list.members)?;
+                    let step = args.next_step(&list.members);
+                    if step == Step::Done {
+                        return print(format!("The cluster has {} members\n", list.members.len()));
+                    }
+                    match carry_out(&client, &step).await {
+                        Ok(done) => {
+                            print(done + "\n")?;
+                            continue;
+                        }
+                        Err(failure) if failure.to_string().contains("permission denied") => {
+                            return Err(failure);
+                        }
+                        Err(failure) => failure,
+                    }
+                }
+                Err(failure) if failure.is_transient() => {
+                    client.disconnect();
+                    failure.context("no member responds")
+                }
+                Err(failure) => return Err(failure),
+            };
+        if reason.to_string() != printed {
+            printed = reason.to_string();
+            eprintln!("waiting: {printed}");
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Returns what has changed. The leader refuses a step that would endanger the majority.
+async fn carry_out(client: &Client, step: &Step<'_>) -> Result<String, Failure> {
+    match step {
+        Step::Remove(member) => {
+            let removed =
+                client.call(&MEMBER_REMOVE, &pb::MemberRemoveRequest { id: member.id }).await;
+            removed.map_err(|failure| {
+                failure.context(&format!("{} cannot leave yet", label(member)))
+            })?;
+            Ok(format!("Removed {}", label(member)))
+        }
+        Step::Promote(member) if member.name.is_empty() => {
+            Err(Failure::error(format!("{} has not started", label(member))))
+        }
+        Step::Promote(member) => {
+            let promoted =
+                client.call(&MEMBER_PROMOTE, &pb::MemberPromoteRequest { id: member.id }).await;
+            promoted.map_err(|failure| {
+                failure.context(&format!("{} cannot vote yet", label(member)))
+            })?;
+            Ok(format!("Promoted {}", label(member)))
+        }
+        Step::Add(wanted) => {
+            let request = pb::MemberAddRequest {
+                peer_ur_ls: vec![wanted.url.clone()],
+                is_learner: true,
+                urd_auto_promote: true,
+            };
+            let added = client.call(&MEMBER_ADD, &request).await;
+            added
+                .map_err(|failure| failure.context(&format!("{} cannot join yet", wanted.name)))?;
+            Ok(format!("Added {} as a learner", wanted.name))
+        }
+        Step::Done => unreachable!("invariant: the caller ends then"),
+    }
+}
+
+fn label(member: &pb::Member) -> String {
+    if member.name.is_empty() { member.peer_ur_ls.join(",") } else { member.name.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The next step. Members are letters, and learners are capitals.
+    fn step(wanted: &str, members: &str, only_remove: bool) -> String {
+        let url = |letter: char| format!("http://{}.here:1", letter.to_ascii_lowercase());
+        let wanted = wanted.chars().map(|it| Wanted { name: it.into(), url: url(it) }).collect();
+        let member = |it: char| pb::Member {
+            name: it.into(),
+            peer_ur_ls: vec![url(it)],
+            is_learner: it.is_uppercase(),
+            ..Default::default()
+        };
+        let foreign =
+            pb::Member { peer_ur_ls: vec!["http://far:1".to_owned()], ..Default::default() };
+        let members: Vec<pb::Member> = members.chars().map(member).chain([foreign]).collect();
+        match (Args { wanted, only_remove, among: ".here".to_owned() }).next_step(&members) {
+            Step::Remove(member) => format!("remove {}", member.name),
+            Step::Promote(member) => format!("promote {}", member.name),
+            Step::Add(wanted) => format!("add {}", wanted.name),
+            Step::Done => "done".to_owned(),
+        }
+    }
+
+    #[test]
+    fn members_come_and_go_one_at_a_time() {
+        assert_eq!(step("abc", "a", false), "add b");
+        assert_eq!(step("abc", "aB", false), "promote B");
+        assert_eq!(step("abc", "abc", false), "done");
+        assert_eq!(step("a", "acb", false), "remove c");
+        assert_eq!(step("abd", "aBc", true), "remove c");
+        assert_eq!(step("abd", "abc", false), "add d");
+        assert_eq!(step("abd", "abCe", false), "remove C");
+        assert_eq!(step("abc", "aB", true), "done");
+    }
+}
