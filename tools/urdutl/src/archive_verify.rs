@@ -13,6 +13,7 @@ use urd_formats::archive::restore::restore;
 use urd_proto::etcdserverpb::{CompactionRequest, HashKvRequest, HashKvResponse};
 use urd_store::Store;
 use urd_store::command::{Batch, BatchBuilder, Command};
+use urd_tools::login::{Credentials, Secret, ask_password};
 use urd_wal::disk::plain::PlainDisk;
 
 use crate::archive_location::{Location, warn_of_skipped};
@@ -27,6 +28,8 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(600);
 ///
 /// The directory needs space for a copy of the data: the variable TMPDIR chooses its place. The exit code is 1 if a file
 /// is damaged or missing, or if the hashes differ.
+///
+/// As for urdctl, ETCDCTL_USER, ETCDCTL_PASSWORD, ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY stand in for their flags.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -44,10 +47,13 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
     /// The user to log in as at --endpoints. It needs the role root
-    #[arg(long, value_name = "NAME", requires_all = ["endpoints", "password_file"])]
-    user: Option<String>,
+    #[arg(long, value_name = "NAME[:PASSWORD]", requires = "endpoints")]
+    user: Option<Secret>,
+    /// The password of --user. Without one, it is read from standard input
+    #[arg(long, requires = "endpoints", conflicts_with = "password_file")]
+    password: Option<Secret>,
     /// A file with the password of --user
-    #[arg(long, value_name = "FILE", requires = "user")]
+    #[arg(long, value_name = "FILE", requires = "endpoints")]
     password_file: Option<PathBuf>,
 }
 
@@ -118,14 +124,40 @@ impl Args {
             return Ok(None);
         }
         let tls = tls::Settings {
-            trusted_ca_file: self.cacert.clone(),
-            cert_file: self.cert.clone(),
-            key_file: self.key.clone(),
+            trusted_ca_file: or_variable(self.cacert.as_ref(), "CACERT"),
+            cert_file: or_variable(self.cert.as_ref(), "CERT"),
+            key_file: or_variable(self.key.as_ref(), "KEY"),
             ..tls::Settings::default()
         };
-        let login = self.user.clone().zip(self.password_file.clone());
-        let login = login.map(|(user, file)| Login { user, password: Password::File(file) });
+        let login = self.login()?;
         let source = Source { endpoints: self.endpoints.clone(), tls, login, ca_flag: "cacert" };
         Client::start(&source).map(Some).map_err(Failure::unusable)
     }
+
+    fn login(&self) -> Result<Option<Login>, Failure> {
+        let user = or_variable(self.user.as_ref(), "USER").unwrap_or_default();
+        if user.is_empty() && (self.password.is_some() || self.password_file.is_some()) {
+            return Err(Failure::Arguments("a password needs --user".to_owned()));
+        }
+        if let Some(file) = &self.password_file {
+            return Ok(Some(Login {
+                user: user.reveal().to_owned(),
+                password: Password::File(file.clone()),
+            }));
+        }
+        let password = or_variable(self.password.as_ref(), "PASSWORD").unwrap_or_default();
+        let credentials = Credentials::of_user(&user, &password, || ask_password("Password: "));
+        Ok(match credentials.map_err(Failure::unusable)? {
+            Credentials::Password { user, password } => {
+                Some(Login { user, password: Password::Text(password.reveal().to_owned()) })
+            }
+            Credentials::None | Credentials::Token(_) => None,
+        })
+    }
+}
+
+/// The value of a flag, or else that of urdctl's variable for it.
+fn or_variable<T: Clone + From<String>>(flag: Option<&T>, name: &str) -> Option<T> {
+    let variable = std::env::var(format!("ETCDCTL_{name}")).ok().filter(|value| !value.is_empty());
+    flag.cloned().or(variable.map(T::from))
 }
