@@ -5,7 +5,7 @@ import { button, h } from "./dom.js";
 import { explain } from "./failure.js";
 import { bytes, number } from "./format.js";
 import { changes } from "./lines.js";
-import { viewer } from "./value.js";
+import { concealed, viewer } from "./value.js";
 
 const PAGE_VERSIONS = 10;
 
@@ -23,7 +23,9 @@ function comparison(kv, versions) {
     const other = others()[choice.selectedIndex];
     const [before, after] = other.modified > kv.modified ? [kv, other] : [other, kv];
     const title = `From revision ${number(before.modified)} to ${number(after.modified)}:`;
-    place.replaceChildren(h("p", { class: "muted" }, title), changes(before.value, after.value));
+    const render = () => changes(before.value, after.value);
+    const difference = concealed([before.value, after.value], "Show the Secret's changes", render);
+    place.replaceChildren(h("p", { class: "muted" }, title), difference);
   }
   if (!others().length) return "";
   offer();

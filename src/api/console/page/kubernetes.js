@@ -75,6 +75,9 @@ export function kindOf(value) {
   return kind ? brief(kind) : null;
 }
 
+/** Whether a value is a Secret that is not encrypted. */
+export const isSecret = (value) => (kindOf(value) ?? fromJson(value)?.kind) === "Secret";
+
 /** Reads a field of Kubernetes metadata: a `Map` from protobuf or an object from JSON. The result may have any type. */
 const field = (from, name) => (from instanceof Map ? from.get(name) : from?.[name]);
 const string = (value) => (typeof value === "string" ? brief(value) : "");

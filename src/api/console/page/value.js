@@ -2,7 +2,7 @@
 
 import { printable, text, toHex } from "./bytes.js";
 import { button, h } from "./dom.js";
-import { object, summary } from "./kubernetes.js";
+import { isSecret, object, summary } from "./kubernetes.js";
 
 /** Limit of all indentation in one JSON value: with deep nesting it grows with the square of the value's length. */
 const INDENT_CHARACTERS_MAX = 16_000_000;
@@ -46,9 +46,27 @@ export function dump(bytes) {
 /** Longer values are cut until somebody asks for the rest: a browser needs seconds to lay out megabytes. */
 const SHOWN_BYTES = 100_000;
 
-/** An element that shows a value, with buttons to switch between Kubernetes' fields, JSON, text and hex. */
+/** The element that `render` makes. If one of `values` is a Secret of Kubernetes, a button stands in for it until it is pressed. */
+export function concealed(values, label, render) {
+  if (!values.some(isSecret)) return render();
+  const cover = h(
+    "div",
+    {},
+    button(label, () => cover.replaceWith(render())),
+  );
+  return cover;
+}
+
+/** An element that shows a value, below the summary of the Kubernetes object in it. */
 export function viewer(bytes) {
-  const [decoded, found] = [text(bytes), object(bytes)];
+  const found = object(bytes);
+  const content = concealed([bytes], "Show the Secret's values", () => contents(bytes, found));
+  return h("div", { class: "viewer" }, found && summary(found), content);
+}
+
+/** A value, with buttons to switch between Kubernetes' fields, JSON, text and hex. */
+function contents(bytes, found) {
+  const decoded = text(bytes);
   const isText = printable(bytes) != null;
   const forms = {
     fields: ["Fields", found?.fields],
@@ -76,5 +94,7 @@ export function viewer(bytes) {
     possible.map(([form, [label]]) => button(label, () => show(form, SHOWN_BYTES), { "data-form": form })),
   );
   show(isText || found?.fields ? possible[0][0] : "hex", SHOWN_BYTES);
-  return h("div", { class: "viewer" }, found && summary(found), choices, shown, more);
+  const all = document.createDocumentFragment();
+  all.append(choices, shown, more);
+  return all;
 }

@@ -6,7 +6,7 @@ import { encode, name, text } from "./bytes.js";
 import { button, h, message, say } from "./dom.js";
 import { explain } from "./failure.js";
 import { bytes, number, plural } from "./format.js";
-import { kindOf } from "./kubernetes.js";
+import { isSecret, kindOf } from "./kubernetes.js";
 
 const SHOWN_EVENTS = 200;
 const PREVIEW_CHARACTERS = 160;
@@ -54,7 +54,7 @@ export async function* follow(range, start, signal, onbreak = () => {}) {
 }
 
 function preview(value) {
-  const kind = kindOf(value);
+  const kind = isSecret(value) ? "Secret" : kindOf(value);
   if (kind) return `${kind}, ${bytes(value.length)}`;
   const decoded = text(value.slice(0, 4 * PREVIEW_CHARACTERS));
   if (decoded == null) return bytes(value.length);

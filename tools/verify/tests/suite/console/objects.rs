@@ -68,6 +68,13 @@ pub(super) fn check(browser: &Browser, endpoint: &str, page: &str) {
     show("encrypted", b"k8s:enc:aescbc:v1:key1:\x00\xff");
     browser.wait_for_text("encrypted it with aescbc v1 and \"key1\"");
 
+    let data = field(2, [field(1, "password"), field(2, "sesame")].concat());
+    show("secret", &stored("v1", "Secret", &[self::metadata("login"), data].concat()));
+    browser.wait_for_text("Secret login");
+    assert_eq!(browser.value("document.body.textContent.includes('sesame')"), false);
+    browser.click("Show the Secret's values");
+    browser.wait_for_text("password: sesame");
+
     show("cut", &pod("cart:1", "Running")[..40]);
     browser.wait_for_text("000000  6b 38 73 00");
     show("wide", &stored("v1", "Pod", &[8, 1].repeat(150_000)));
