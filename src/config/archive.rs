@@ -4,9 +4,11 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use urd_base::ids::Revision;
 use urd_base::values;
-use urd_formats::archive::Source;
 use urd_formats::archive::bucket::{Address, Recipients};
+use urd_formats::archive::catalogue::Target;
+use urd_formats::archive::{Source, Time};
 
 use super::failure::Failure;
 use super::settings::Settings;
@@ -41,14 +43,16 @@ impl fmt::Display for Destination {
     }
 }
 
-/// The archive from which a first start takes its data (`--restore-from`), and its private key (`--restore-identity`).
+/// The backup from which a first start takes its data (`--restore-from`), and its private key (`--restore-identity`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restore {
-    /// The directory or the URL of the archive to restore from.
+    /// The directory or the URL of an archive, or the file of a snapshot.
     pub place: String,
     pub identity: Option<PathBuf>,
     /// `--restore-timeline`: the name of the timeline to restore. `None` for the archive's default.
     pub timeline: Option<String>,
+    /// `--restore-to`: the state of the archive to restore.
+    pub target: Target,
 }
 
 pub(super) fn restore(
@@ -67,9 +71,27 @@ pub(super) fn restore(
     if place.is_none() {
         settings.warn_without("restore-identity", "restore-from", warnings);
         settings.warn_without("restore-timeline", "restore-from", warnings);
+        settings.warn_without("restore-to", "restore-from", warnings);
     }
     let timeline = settings.read_optional("restore-timeline", |text| Ok(text.to_owned()))?;
-    Ok(place.map(|place| Restore { place, identity: settings.path("restore-identity"), timeline }))
+    let target = settings.read_optional("restore-to", target)?.unwrap_or(Target::Newest);
+    let identity = settings.path("restore-identity");
+    Ok(place.map(|place| Restore { place, identity, timeline, target }))
+}
+
+fn target(text: &str) -> Result<Target, String> {
+    if let Ok(revision @ 1..) = text.parse() {
+        return Ok(Target::Revision(Revision(revision)));
+    }
+    let time = Time::parse(text).map(Target::Time);
+    time.map_err(|_| "write a revision, or a time like 2026-03-01T12:00:00Z".to_owned())
+}
+
+pub(super) fn is_required_empty(settings: &Settings) -> Result<bool, Failure> {
+    settings.read("require-empty-archive", |text| match values::boolean(text)? {
+        true if settings.text("archive-url").is_empty() => Err("it needs --archive-url".to_owned()),
+        is_required => Ok(is_required),
+    })
 }
 
 pub(super) fn build(

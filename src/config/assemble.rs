@@ -62,6 +62,8 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         auto_disarm: settings.read("auto-disarm", values::boolean)?,
         scrub_interval: settings.read("scrub-interval", values::duration_with_days)?,
         auto_rejoin: settings.read("auto-rejoin", values::boolean)?,
+        resets_when_removed: resets_when_removed(settings, warnings)?,
+        survivor_file: settings.path("survivor-file"),
         leader_priority: leader_priority(settings)?,
         is_arbiter: settings.read("arbiter", values::boolean)?,
         learner_serves_clients: settings.read("learner-serves-clients", values::boolean)?,
@@ -86,6 +88,7 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         monitoring: monitoring::build(settings, warnings)?,
         archive: archive::build(settings, warnings)?,
         restore: archive::restore(settings, warnings)?,
+        requires_empty_archive: archive::is_required_empty(settings)?,
         name,
     })
 }
@@ -361,4 +364,19 @@ fn shards(text: &str) -> Result<NonZeroUsize, String> {
         return Err(format!("must be at most {}", values::CPUS_MAX));
     }
     NonZeroUsize::new(shards).ok_or_else(|| "must be at least 1".to_owned())
+}
+
+fn resets_when_removed(settings: &Settings, warnings: &mut Vec<String>) -> Result<bool, Failure> {
+    let rejoins = settings.read("auto-rejoin", values::boolean)?;
+    let resets = settings.read("reset-when-removed", |text| match values::boolean(text)? {
+        true if !rejoins => {
+            Err("it needs --auto-rejoin, so that the empty member begins no cluster".to_owned())
+        }
+        resets => Ok(resets),
+    })?;
+    if resets && settings.path("wal-dir").is_some() {
+        warnings.push("--reset-when-removed has no effect with --wal-dir".to_owned());
+        return Ok(false);
+    }
+    Ok(resets)
 }

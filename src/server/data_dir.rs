@@ -36,6 +36,7 @@ use urd_config::{log_dir, state_dir};
 
 pub use self::error::DataDirError;
 pub(super) use self::error::{io_error, listed};
+pub(super) use self::files::set_member_aside;
 pub(super) use self::files::{
     MEMBERS, MIGRATED, has_log, is_of_log, is_same, make_private, names, remove, rename, replace,
     sync,

@@ -66,6 +66,12 @@ pub enum RunError {
          without the flag; or, to go on with its data alone, stop the other members first"
     )]
     MajorityRuns,
+    #[error(
+        "--survivor-file names this member, and it has no leader: its next start continues the cluster alone"
+    )]
+    Survivor,
+    #[error("--require-empty-archive: {0}")]
+    ArchiveNotEmpty(String),
     #[error(transparent)]
     Tokens(#[from] crate::auth::KeyError),
     #[error(transparent)]

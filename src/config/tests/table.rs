@@ -64,7 +64,8 @@ const OURS: &str = "initial-root-password-file audit-log enable-console io shard
      migrate-from-cacert migrate-from-cert migrate-from-key migrate-from-user migrate-from-password \
      migrate-from-password-file archive-dir archive-interval archive-retention auto-disarm compress-values \
      scrub-interval auto-rejoin leader-priority archive-url archive-recipient restore-from restore-identity \
-     restore-timeline arbiter learner-serves-clients shed-clients";
+     restore-timeline arbiter learner-serves-clients shed-clients restore-to require-empty-archive reset-when-removed \
+     survivor-file";
 
 /// Returns the names of the flags of etcd 3.7.
 pub(super) fn etcds_flags() -> impl Iterator<Item = &'static str> {

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use urd_wal::disk::make_directory;
 
@@ -29,6 +29,18 @@ pub fn is_of_log(name: &str) -> bool {
 /// Whether a directory has files of Urd's log.
 pub fn has_log(directory: &Path) -> bool {
     names(directory).any(|name| is_of_log(&name))
+}
+
+/// Moves the member of `data_dir` to a hidden directory in it, in place of an earlier one. Returns that directory.
+pub fn set_member_aside(data_dir: &Path) -> Result<PathBuf, DataDirError> {
+    let member = data_dir.join(urd_config::MEMBER);
+    let aside = data_dir.join(".removed");
+    if aside.exists() {
+        fs::remove_dir_all(&aside).map_err(|source| io_error("remove", &aside, source))?;
+    }
+    fs::rename(&member, &aside).map_err(|source| io_error("move", &member, source))?;
+    sync(data_dir)?;
+    Ok(aside)
 }
 
 /// Replaces a file atomically and durably: writes and syncs `NAME.new`, and renames it to `NAME`.

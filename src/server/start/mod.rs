@@ -13,6 +13,7 @@ pub(super) mod options;
 pub(super) mod resolver;
 pub(super) mod restoring;
 pub(super) mod supervisor;
+mod survivor;
 
 use std::cell::OnceCell;
 use std::sync::{Arc, mpsc};
@@ -30,7 +31,7 @@ use self::early_probes::EarlyProbes;
 use self::supervisor::Report;
 use super::admission::disk_file;
 use super::admission::session::Start;
-use super::data_dir::{DataDir, DataDirError};
+use super::data_dir::{self, DataDir, DataDirError};
 use super::error::RunError;
 use super::listeners::certificates::Certificates;
 use super::listeners::frontend::Frontend;
@@ -56,6 +57,7 @@ pub fn run(config: &Config) -> Result<(), RunError> {
     let stop = Stop::on_signals().map_err(SystemError::Signals)?;
     let manager = ServiceManager::of_environment();
     let mut config = contents::with_data_dir(config);
+    config.force_new_cluster |= survivor::is_due(&config);
     config.force_new_cluster &= !restart::ORIGIN.has_opened;
     restart::prepare(config.tree_dir(), &stop).map_err(SystemError::Signals)?;
     let ended = start(&config, &stop, &manager);
@@ -65,7 +67,17 @@ pub fn run(config: &Config) -> Result<(), RunError> {
         Err(error) => restart::after(Some(error)),
     }
     match ended {
+        Ok(End::Stopped) if !stop.is_signalled() && survivor::is_due(&config) => {
+            return Err(RunError::Survivor);
+        }
         Ok(End::Stopped) => tracing::info!("stopped"),
+        Ok(End::Removed) if config.resets_when_removed => {
+            let aside = data_dir::set_member_aside(&config.data_dir)?;
+            tracing::warn!(
+                ?aside,
+                "the member was removed from the cluster: its next start has no data, and waits to be added"
+            );
+        }
         // A removed member exits with 0, so that a service manager does not start it again.
         Ok(End::Removed) => tracing::warn!(
             "the member has been permanently removed from the cluster: its data directory can be deleted; to come back, add \
@@ -75,6 +87,10 @@ pub fn run(config: &Config) -> Result<(), RunError> {
         Err(RunError::Stopped) => {
             manager.stopping("stopped during the start");
             tracing::info!("stopped during the start");
+        }
+        Err(RunError::MajorityRuns) if survivor::is_due(&config) => {
+            survivor::spend(&config);
+            return Err(RunError::MajorityRuns);
         }
         Err(error) => return Err(contents::explain(&config, error)),
     }
@@ -121,6 +137,9 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
             None => restoring::run(config, start)?,
         }
         contents::prepare(config, &mut data_dir)?;
+    }
+    if is_first_start && !restores && config.requires_empty_archive && !restart::ORIGIN.has_opened {
+        restoring::require_empty_archive(config, start)?;
     }
     if let Some(identity) = damaged
         && let Some(end) = session::run(config, &identity, (&certificates, &cpus), (stop, manager))?
@@ -213,6 +232,8 @@ fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<End, RunE
         threads.push(spawn_shard("urd-shard", id, &shared, &stop, body)?);
     }
 
+    let watched = survivor::watch(&log.config, &shared, &stop);
+    watched.map_err(|error| SystemError::Executor { what: error.to_string() })?;
     let (archiver, archive) = archiving::start(&log.config, &shared, &stop)?.unzip();
     let (reports, reported) = mpsc::channel();
     let body = move || async move {

@@ -1,16 +1,22 @@
-//! `--restore-from`: a first start makes its data from the newest state of an archive.
+//! `--restore-from`: a first start makes its data from an archive or from a snapshot. `--require-empty-archive`: it refuses to
+//! begin without the data that its own archive has.
 
+use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
 use futures_lite::future::block_on;
+use urd_config::archive::Restore;
 use urd_config::{ClusterState, Config};
-use urd_formats::archive::catalogue::NotArchived;
-use urd_formats::archive::{Source, catalogue, restore};
+use urd_formats::archive::catalogue::{self, NotArchived};
+use urd_formats::archive::{Source, Time, restore};
+use urd_formats::etcd::bolt::read::Database;
+use urd_formats::etcd::{self, history, snapshot};
+use urd_store::Store;
 use urd_wal::disk::plain::PlainDisk;
 
 use super::bootstrap;
-use super::new_member::{NewMember, Target};
+use super::new_member::{self, NewMember, Target};
 use super::resolver::Resolver;
 use crate::server::admission::session::{self, Start};
 use crate::server::data_dir::io_error;
@@ -20,55 +26,135 @@ use crate::server::error::RunError;
 pub const STATUS: &str = "the member restores its data from an archive";
 const PATIENCE: Duration = Duration::from_secs(365 * 24 * 3600);
 
+/// The opened backup of `--restore-from`.
+enum Backup {
+    Archive(Box<Source>),
+    Snapshot(Box<Database>),
+}
+
 /// Restores the data directory from `--restore-from`, unless the cluster runs already. An error leaves no files.
 pub fn run(config: &Config, start: Start<'_>) -> Result<(), RunError> {
     let stop = start.stop;
     let Some(restore) = config.restore.clone() else { return Ok(()) };
-    let failed = |error: &dyn std::error::Error| RunError::Restore(error.to_string());
-    let place = restore.place.clone();
     // List the archive first, and then ask the peers whether the cluster already runs. If it does not, the listing cannot contain
     // files that the restored cluster has uploaded.
-    let open = move || {
-        let source = Source::open(Path::new(&restore.place), restore.identity.as_deref());
-        source.map(|source| source.with_timeline(restore.timeline))
-    };
-    let source = stop.unless_set(PATIENCE, open)?.ok_or(RunError::Stopped)?;
-    if config.initial_cluster_state == ClusterState::Existing
-        || session::cluster_runs(config, start)?
-    {
+    let wanted = restore.clone();
+    let backup = stop.unless_set(PATIENCE, move || open(&wanted))?.ok_or(RunError::Stopped)?;
+    if joins(config, start)? {
         tracing::info!("ignoring --restore-from: the cluster runs, and this member gets its data");
         return Ok(());
     }
-    let (source, resolver) = (source.map_err(|error| failed(&error))?, Resolver::new(stop));
+    let backup = backup?;
+    let resolver = Resolver::new(stop);
     config.validate_first_start(|urls, others| resolver.are_same(urls, others))?;
-    let (data_dir, wal_dir) = (config.data_dir.clone(), config.wal_dir.clone());
-    let target = Target { data_dir, wal_dir, identity: bootstrap::of_new_cluster(config) };
-    tracing::info!("restoring the newest state of --restore-from");
+    let target = Target {
+        data_dir: config.data_dir.clone(),
+        wal_dir: config.wal_dir.clone(),
+        identity: bootstrap::of_new_cluster(config),
+    };
+    tracing::info!("restoring the data of --restore-from");
+    let work = move || {
+        let member = NewMember::begin(target)?;
+        let store = match backup {
+            Backup::Archive(source) => from_archive(&member, &source, &restore)?,
+            Backup::Snapshot(database) => from_snapshot(&member, &database, &restore.place)?,
+        };
+        let revision = store.view().revision();
+        member.finish(store)?;
+        tracing::info!(%revision, "restored the data");
+        Ok(())
+    };
+    stop.unless_set(PATIENCE, work)?.unwrap_or(Err(RunError::Stopped))
+}
+
+/// Fails if this first start could begin an empty cluster, although the bucket has a backup or cannot be listed.
+pub fn require_empty_archive(config: &Config, start: Start<'_>) -> Result<(), RunError> {
+    let Some(archive) = &config.archive else { return Ok(()) };
+    let place = archive.place.to_string();
+    let list = move || match Source::open(Path::new(&place), None) {
+        Ok(source) if source.catalogue().series().is_empty() => None,
+        Ok(_) => Some(format!(
+            "{place} has a backup, and no member has data. Restore it with --restore-from (the chart's value `restore`), or \
+             begin an empty cluster with another prefix"
+        )),
+        Err(error) => Some(format!("cannot tell whether there is a backup: {error}")),
+    };
+    match start.stop.unless_set(PATIENCE, list)?.ok_or(RunError::Stopped)? {
+        Some(reason) if !joins(config, start)? => Err(RunError::ArchiveNotEmpty(reason)),
+        _ => Ok(()),
+    }
+}
+
+/// Whether this member gets its data from a running cluster.
+fn joins(config: &Config, start: Start<'_>) -> Result<bool, RunError> {
+    Ok(config.initial_cluster_state == ClusterState::Existing
+        || session::cluster_runs(config, start)?)
+}
+
+fn failed(error: impl Error) -> RunError {
+    RunError::Restore(error.to_string())
+}
+
+impl From<new_member::Error> for RunError {
+    fn from(error: new_member::Error) -> Self {
+        failed(error)
+    }
+}
+
+fn open(restore: &Restore) -> Result<Backup, RunError> {
+    let Restore { place, identity, timeline, target } = restore;
+    if !Path::new(place).is_file() {
+        let source = Source::open(Path::new(place), identity.as_deref()).map_err(failed)?;
+        return Ok(Backup::Archive(Box::new(source.with_timeline(timeline.clone()))));
+    }
+    if identity.is_some() || timeline.is_some() || *target != catalogue::Target::Newest {
+        return Err(RunError::Restore(format!(
+            "{place} is a snapshot: --restore-identity, --restore-timeline and --restore-to need an archive"
+        )));
+    }
+    let database = Database::open(Path::new(place));
+    let database = database.map_err(|error| RunError::Restore(format!("{place}: {error}")))?;
+    Ok(Backup::Snapshot(Box::new(database)))
+}
+
+fn from_archive(member: &NewMember, source: &Source, wanted: &Restore) -> Result<Store, RunError> {
+    let place = &wanted.place;
+    if let catalogue::Target::Time(time) = wanted.target
+        && time > Time::now()
+    {
+        return Err(RunError::Restore(format!("--restore-to {time} lies in the future")));
+    }
     if let Ok(choice) = source.choice() {
         tracing::info!(timeline = %choice.series.id(), "chose a timeline of the archive");
         choice.skipped.iter().for_each(|skipped| tracing::warn!("{skipped}"));
     }
-    let work = move || {
-        let member = NewMember::begin(target).map_err(|error| failed(&error))?;
-        let disk = PlainDisk::open(&member.tree_dir());
-        let disk = disk.map_err(|source| io_error("open", &member.tree_dir(), source))?;
-        let restored = block_on(restore::restore(&source, catalogue::Target::Newest, disk));
-        let restored = restored.map_err(|error| match error {
-            restore::RestoreError::NotArchived(error @ NotArchived::Incomplete { .. }) => {
-                RunError::Restore(format!("{place}: {error}, a flag of `urdutl restore`"))
-            }
-            restore::RestoreError::NotArchived(error @ NotArchived::NeedsName { .. }) => {
-                RunError::Restore(format!("{place}: {error}"))
-            }
-            restore::RestoreError::NotArchived(error) => RunError::Restore(format!(
-                "{place}: {error}. A cluster that begins empty must start without this flag"
-            )),
-            error => failed(&error),
-        })?;
-        let catalogue::Moment { revision, time, .. } = restored.moment;
-        member.finish(restored.store).map_err(|error| failed(&error))?;
-        tracing::info!(%revision, %time, "restored the data");
-        Ok(())
-    };
-    stop.unless_set(PATIENCE, work)?.unwrap_or(Err(RunError::Stopped))
+    let disk = PlainDisk::open(&member.tree_dir());
+    let disk = disk.map_err(|source| io_error("open", &member.tree_dir(), source))?;
+    let restored = block_on(restore::restore(source, wanted.target, disk));
+    let restored = restored.map_err(|error| match error {
+        restore::RestoreError::NotArchived(error @ NotArchived::Incomplete { .. }) => {
+            RunError::Restore(format!(
+                "{place}: {error}, a flag of `urdutl restore`. Here it is --restore-to"
+            ))
+        }
+        restore::RestoreError::NotArchived(error @ NotArchived::Nothing) => RunError::Restore(
+            format!("{place}: {error}. A cluster that begins empty must start without this flag"),
+        ),
+        restore::RestoreError::NotArchived(error) => RunError::Restore(format!("{place}: {error}")),
+        error => failed(error),
+    })?;
+    tracing::info!(time = %restored.moment.time, "read the archive");
+    Ok(restored.store)
+}
+
+fn from_snapshot(member: &NewMember, database: &Database, file: &str) -> Result<Store, RunError> {
+    let failed = |error: etcd::Error| RunError::Restore(format!("{file}: {error}"));
+    if !snapshot::has_hash(database) {
+        return Err(failed(etcd::Error::NoHash));
+    }
+    snapshot::verify(database).map_err(failed)?;
+    let mut store =
+        member.build(|write| etcd::restore::build(database, 0, write).map_err(failed))?;
+    history::restore(database, &mut store).map_err(failed)?;
+    Ok(store)
 }
