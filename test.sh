@@ -3,6 +3,7 @@
 #
 #   ./test.sh            everything, as CI runs it
 #   ./test.sh fast       formatting, lints and the tests that start no server
+#   ./test.sh kubernetes the Helm chart under a real kubelet; it needs root and micromamba
 #
 # It works as root on a bare Debian or Ubuntu with a Rust toolchain and a C compiler, or without root if all packages are
 # installed. The tests compare Urd with etcd, so they need etcd and etcdctl. A client library in the tests needs protoc.
@@ -175,6 +176,11 @@ if [ "${1:-}" = fast ]; then
     step lint cargo clippy --workspace --lib --bins --locked -- -D warnings
     step test cargo test --workspace --lib --bins --locked
     step tidy cargo test -p urd-verify --test tidy --locked
+elif [ "${1:-}" = kubernetes ]; then
+    step protoc install_packages protobuf
+    step install tools/kubernetes/install
+    step build cargo build --workspace --bins --locked
+    step chart tools/kubernetes/up --programs "${CARGO_TARGET_DIR:-target}/debug" tools/kubernetes/test-chart
 else
     # The build reports it if this fails.
     cargo fetch --locked --target "$(rustc --print host-tuple)" >/dev/null 2>&1 &

@@ -1,17 +1,42 @@
 # docs/kubernetes.md describes the chart.
 
-# 1, 3 or 5. In a running cluster it changes by one at a time, after `member add` or `member remove`.
+# 1, 3 or 5. A running cluster takes any other number up to 5.
 members: 3
-# What a member with an empty volume does: `new` creates the cluster, `existing` joins it.
+# Removes members before their pods. Helm does that by itself. With Argo CD, set it for a sync that lowers `members`.
+removeMembersFirst: false
+# The pod that continues the cluster alone if the majority is lost, such as urd-1.
+survivor: ""
+# With `existing`, members with empty volumes never begin a cluster.
 initialClusterState: new
 
 image:
   repository: localhost/urd
   # The chart's appVersion if empty.
   tag: ""
+  # sha256:..., which pins the image.
+  digest: ""
   pullPolicy: IfNotPresent
   # Names of Secrets.
   pullSecrets: []
+
+# A parent chart may set these.
+global:
+  # Replaces the registry in image.repository.
+  imageRegistry: ""
+  imagePullSecrets: []
+
+backup:
+  # s3://BUCKET/PREFIX, with ?endpoint=URL for another server than AWS.
+  bucket: ""
+  # A Secret with AWS' variables, such as AWS_ACCESS_KEY_ID, and with the private key of age as `identity`.
+  secret: ""
+  # The public key of age, age1...
+  recipient: ""
+  # When a CronJob restores the backup and compares it with the cluster. Never if empty.
+  verifySchedule: "17 3 * * *"
+
+# What a cluster begins with if no volume has data: `newest`, a time or a revision of the backup; or the path of a snapshot.
+restore: ""
 
 # Each Secret has tls.crt, tls.key and ca.crt, as cert-manager writes them.
 tls:
@@ -27,6 +52,11 @@ tls:
   extraNames: []
   # Validity of the certificates that the chart makes.
   days: 3650
+  certManager:
+    # cert-manager makes and renews the certificates that the values do not name, each with a CA of its own.
+    enabled: false
+    # Another issuer of the certificate for clients, as in a Certificate.
+    issuerRef: {}
 
 auth:
   # The members create the user root and enable authentication before they serve. Setting this to false later does not disable it.
@@ -52,6 +82,27 @@ monitoring:
 extraArgs: []
 # More variables of the members, in Kubernetes' form.
 extraEnv: []
+# More volumes of the members, and their mounts.
+extraVolumes: []
+extraVolumeMounts: []
+# More objects. They are templates, and may be strings.
+extraObjects: []
+# For all objects and pods.
+commonLabels: {}
+commonAnnotations: {}
+
+serviceAccount:
+  # An existing account. The chart makes one if this is empty.
+  name: ""
+  # For example, the role for the bucket.
+  annotations: {}
+
+networkPolicy:
+  # Only members reach the peer port.
+  enabled: false
+  # The sources that reach the client port, and the metrics' port, as `from` in a NetworkPolicy. All if empty.
+  clients: []
+  metrics: []
 
 resources:
   requests: { cpu: 500m, memory: 1Gi }
@@ -59,12 +110,16 @@ resources:
 
 # Whether each member needs its own node (required), or gets one if possible (preferred).
 antiAffinity: required
+# Whether members are spread over zones: required, preferred or none. topologySpreadConstraints replaces it.
+zoneSpread: preferred
 nodeSelector: {}
 tolerations: []
 topologySpreadConstraints: []
 priorityClassName: ""
+podLabels: {}
 podAnnotations: {}
 
+# On OpenShift the chart leaves out the user and the groups.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532

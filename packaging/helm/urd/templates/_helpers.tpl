@@ -1,3 +1,5 @@
+{{/* `helm upgrade --reuse-values` lacks the defaults of values that an earlier chart did not have. So (.Values.backup).bucket has parentheses. */}}
+
 {{- define "urd.name" -}}
 {{- .Values.fullnameOverride | default (ternary .Release.Name (print .Release.Name "-urd") (contains "urd" .Release.Name)) -}}
 {{- end -}}
@@ -13,15 +15,30 @@ app.kubernetes.io/instance: {{ include "urd.name" . | quote }}
 app.kubernetes.io/component: member
 {{- end -}}
 
-{{/* The metadata of an object. The argument is a list: the context, and a suffix of the name. */}}
+{{/* The metadata of an object. The argument is a list: the context, a suffix of the name, and optionally annotations and labels. */}}
 {{- define "urd.metadata" -}}
 {{- $top := first . -}}
-name: {{ print (include "urd.name" $top) (last .) | quote }}
+{{- $optional := concat (slice . 2) (list dict dict) -}}
+{{- $own := include "urd.labels" $top | fromYaml -}}
+{{- $release := dict "app.kubernetes.io/version" $top.Chart.AppVersion "app.kubernetes.io/managed-by" $top.Release.Service -}}
+name: {{ print (include "urd.name" $top) (index . 1) | quote }}
 namespace: {{ $top.Release.Namespace | quote }}
-labels:
-  {{- include "urd.labels" $top | nindent 2 }}
-  app.kubernetes.io/version: {{ $top.Chart.AppVersion | quote }}
-  app.kubernetes.io/managed-by: {{ $top.Release.Service }}
+labels: {{ merge $own $release (index $optional 1 | default dict) ($top.Values.commonLabels | default dict) | toJson }}
+annotations: {{ merge dict (first $optional | default dict) ($top.Values.commonAnnotations | default dict) | toJson }}
+{{- end -}}
+
+{{/* The metadata of an object that stays with the volumes after `helm uninstall`. */}}
+{{- define "urd.keptMetadata" -}}
+{{- include "urd.metadata" (append . (dict "helm.sh/resource-policy" "keep")) -}}
+{{- end -}}
+
+{{/* The metadata of a pod. The argument is a list: the context, and the component. */}}
+{{- define "urd.podMetadata" -}}
+{{- $values := (first .).Values -}}
+{{- $own := set (include "urd.labels" (first .) | fromYaml) "app.kubernetes.io/component" (last .) -}}
+{{- $isMember := eq (last .) "member" -}}
+labels: {{ merge $own ($values.podLabels | default dict) ($values.commonLabels | default dict) | toJson }}
+annotations: {{ merge dict (ternary $values.podAnnotations dict $isMember | default dict) ($values.commonAnnotations | default dict) | toJson }}
 {{- end -}}
 
 {{- define "urd.scheme" -}}
@@ -31,6 +48,42 @@ labels:
 {{/* A member's host name is its pod's name, a dot, and this domain. */}}
 {{- define "urd.domain" -}}
 {{- include "urd.name" . }}.{{ .Release.Namespace }}.svc
+{{- end -}}
+
+{{- define "urd.endpoint" -}}
+{{- include "urd.scheme" . }}://{{ include "urd.name" . }}-client.{{ .Release.Namespace }}.svc:2379
+{{- end -}}
+
+{{/* The number of members before this upgrade. 0 at an installation, and where Helm cannot read objects. */}}
+{{- define "urd.membersBefore" -}}
+{{- $found := lookup "v1" "ConfigMap" .Release.Namespace (print (include "urd.name" .) "-cluster") -}}
+{{- dig "data" "ETCD_INITIAL_CLUSTER" "" $found | splitList "," | compact | len -}}
+{{- end -}}
+
+{{/* "true" if the image is of a release before 0.3.0. */}}
+{{- define "urd.isImageOld" -}}
+{{- if regexMatch "^v?0\\.[12]\\.0$" .Values.image.tag }}true{{ end -}}
+{{- end -}}
+
+{{/* The host names in a certificate, as JSON. The argument is a list: the context, and `server` or `peer`. */}}
+{{- define "urd.hosts" -}}
+{{- $top := first . }}
+{{- $name := include "urd.name" $top }}
+{{- $namespace := $top.Release.Namespace }}
+{{- $domain := include "urd.domain" $top }}
+{{- $hosts := list (print "*." $domain) (print "*." $domain "." $top.Values.clusterDomain) }}
+{{- if eq (last .) "server" }}
+{{- $hosts = concat $hosts (list "localhost" (print "*." $name "." $namespace)) $top.Values.tls.extraNames }}
+{{- range $service := list $name (print $name "-client") }}
+{{- $qualified := print $service "." $namespace }}
+{{- $hosts = concat $hosts (list $service $qualified (print $qualified ".svc") (print $qualified ".svc." $top.Values.clusterDomain)) }}
+{{- end }}
+{{- end }}
+{{- toJson $hosts }}
+{{- end -}}
+
+{{- define "urd.serviceAccount" -}}
+{{- (.Values.serviceAccount).name | default (include "urd.name" .) -}}
 {{- end -}}
 
 {{- define "urd.initialCluster" -}}
@@ -57,28 +110,40 @@ labels:
 {{- .Values.auth.rootSecret | default (print (include "urd.name" .) "-root") -}}
 {{- end -}}
 
-{{/* The security and the placement of a member's pod. */}}
+{{/* The security and the placement of all pods. */}}
 {{- define "urd.pod" -}}
 automountServiceAccountToken: false
 # A Service with the name etcd would set variables that look like flags.
 enableServiceLinks: false
+{{- if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+securityContext: {{ omit .Values.podSecurityContext "runAsUser" "runAsGroup" "fsGroup" | toJson }}
+{{- else }}
 securityContext: {{ toJson .Values.podSecurityContext }}
+{{- end }}
 nodeSelector: {{ toJson .Values.nodeSelector }}
 tolerations: {{ toJson .Values.tolerations }}
 {{- with .Values.priorityClassName }}
 priorityClassName: {{ quote . }}
 {{- end }}
-{{- with .Values.image.pullSecrets }}
+{{- with concat .Values.image.pullSecrets ((.Values.global).imagePullSecrets | default list) }}
 imagePullSecrets:
   {{- range . }}
-  - name: {{ quote . }}
+  - {{ ternary . (dict "name" .) (kindIs "map" .) | toJson }}
   {{- end }}
 {{- end }}
 {{- end -}}
 
-{{/* The image and the security of a member's container. */}}
+{{- define "urd.image" -}}
+{{- $repository := .Values.image.repository -}}
+{{- with (.Values.global).imageRegistry -}}
+{{- $repository = print (trimSuffix "/" .) "/" (regexReplaceAll "^(localhost|[^/]*[.:][^/]*)/" $repository "") -}}
+{{- end -}}
+{{- $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}{{ with .Values.image.digest }}@{{ . }}{{ end -}}
+{{- end -}}
+
+{{/* The image and the security of all containers. */}}
 {{- define "urd.container" -}}
-image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+image: {{ include "urd.image" . | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
@@ -101,5 +166,39 @@ securityContext:
 - name: ETCDCTL_PASSWORD
   valueFrom:
     secretKeyRef: { name: {{ include "urd.rootSecret" . | quote }}, key: password }
+{{- end }}
+{{- end -}}
+
+{{/* The volumes of urd.clientEnv, and a temporary directory. 288 is the mode 0440. */}}
+{{- define "urd.clientVolumes" -}}
+- { name: tmp, emptyDir: {} }
+{{- if .Values.tls.enabled }}
+- { name: server, secret: { secretName: {{ include "urd.serverSecret" . | quote }}, defaultMode: 288 } }
+{{- end }}
+{{- with .Values.tls.clientSecret }}
+- { name: client, secret: { secretName: {{ quote . }}, defaultMode: 288 } }
+{{- end }}
+{{- end -}}
+
+{{- define "urd.clientMounts" -}}
+- { name: tmp, mountPath: /tmp }
+{{- if .Values.tls.enabled }}
+- { name: server, mountPath: /etc/urd/server, readOnly: true }
+{{- end }}
+{{- if .Values.tls.clientSecret }}
+- { name: client, mountPath: /etc/urd/client, readOnly: true }
+{{- end }}
+{{- end -}}
+
+{{/* The volumes of all pods that use the bucket. */}}
+{{- define "urd.backupVolumes" -}}
+{{- with (.Values.backup).secret }}
+- { name: backup, secret: { secretName: {{ quote . }}, defaultMode: 288 } }
+{{- end }}
+{{- end -}}
+
+{{- define "urd.backupMounts" -}}
+{{- if (.Values.backup).secret }}
+- { name: backup, mountPath: /etc/urd/backup, readOnly: true }
 {{- end }}
 {{- end -}}

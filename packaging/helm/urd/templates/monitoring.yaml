@@ -3,10 +3,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  {{- include "urd.metadata" (list . "") | nindent 2 }}
-    {{- range $label, $value := .Values.monitoring.labels }}
-    {{ quote $label }}: {{ quote $value }}
-    {{- end }}
+  {{- include "urd.metadata" (list . "" dict .Values.monitoring.labels) | nindent 2 }}
 spec:
   selector:
     matchLabels:
@@ -24,21 +21,32 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  {{- include "urd.metadata" (list . "") | nindent 2 }}
-    {{- range $label, $value := .Values.monitoring.labels }}
-    {{ quote $label }}: {{ quote $value }}
-    {{- end }}
+  {{- include "urd.metadata" (list . "" dict .Values.monitoring.labels) | nindent 2 }}
 spec:
   groups:
     {{- required "the chart's alerts.yaml has no rules" $rules.groups | toYaml | nindent 4 }}
+    {{- if and (.Values.backup).bucket (.Values.backup).verifySchedule }}
+    {{- $cronJob := printf "{namespace=%q,cronjob=\"%s-verify\"}" .Release.Namespace (include "urd.name" .) }}
+    # These metrics are those of kube-state-metrics.
+    - name: urd-backup
+      rules:
+        - alert: UrdBackupNotVerified
+          expr: >-
+            kube_cronjob_status_last_schedule_time{{ $cronJob }} unless
+            kube_cronjob_status_last_successful_time{{ $cronJob }} >= kube_cronjob_status_last_schedule_time{{ $cronJob }}
+          for: 1h
+          labels: { severity: critical }
+          annotations:
+            summary: The backup of {{ include "urd.job" . }} could not be verified.
+            description: It may be impossible to restore. The log of the last Job of {{ include "urd.name" . }}-verify has the reason.
+    {{- end }}
 {{- end }}
 {{- if .Values.monitoring.dashboard }}
 ---
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  {{- include "urd.metadata" (list . "-dashboard") | nindent 2 }}
-    grafana_dashboard: "1"
+  {{- include "urd.metadata" (list . "-dashboard" dict (dict "grafana_dashboard" "1")) | nindent 2 }}
 data:
   urd.json: {{ .Files.Get "dashboard.json" | toJson }}
 {{- end }}

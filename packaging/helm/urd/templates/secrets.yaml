@@ -2,25 +2,25 @@
 {{- $name := include "urd.name" . }}
 {{- $namespace := .Release.Namespace }}
 {{- $days := int .Values.tls.days }}
-{{- $domain := include "urd.domain" . }}
-{{- $hosts := list (print "*." $domain) (print "*." $domain "." .Values.clusterDomain) }}
-{{- $serverHosts := concat $hosts (list "localhost" (print "*." $name "." $namespace)) .Values.tls.extraNames }}
-{{- range $service := list $name (print $name "-client") }}
-{{- $qualified := print $service "." $namespace }}
-{{- $serverHosts = concat $serverHosts (list $service $qualified (print $qualified ".svc") (print $qualified ".svc." $.Values.clusterDomain)) }}
-{{- end }}
 
 {{- /* Each certificate has a separate CA, whose key is not kept. So no client's certificate opens the peer port. */}}
-{{- range $use, $names := dict "server" $serverHosts "peer" $hosts }}
-{{- if and $.Values.tls.enabled (not (get $.Values.tls (print $use "Secret"))) }}
+{{- range $use := list "peer" "server" }}
+{{- if and $.Values.tls.enabled (not (get $.Values.tls (print $use "Secret"))) (not ($.Values.tls.certManager).enabled) }}
+{{- $names := include "urd.hosts" (list $ $use) | fromJsonArray }}
 ---
 apiVersion: v1
 kind: Secret
 metadata:
-  {{- include "urd.metadata" (list $ (print "-" $use "-tls")) | nindent 2 }}
-  annotations: { helm.sh/resource-policy: keep }
+  {{- include "urd.keptMetadata" (list $ (print "-" $use "-tls")) | nindent 2 }}
 type: kubernetes.io/tls
 {{- with lookup "v1" "Secret" $namespace (print $name "-" $use "-tls") }}
+{{- /* In DER, a host name follows its length. */}}
+{{- $der := regexReplaceAll "-----[^-]*-----|\\s" (get .data "tls.crt" | b64dec) "" | b64dec }}
+{{- range $host := $names }}
+{{- if not (contains (ternary (printf "%c%s" (len $host) $host) $host (lt (len $host) 128)) $der) }}
+{{- fail (printf "the certificate in the Secret %s-%s-tls lacks %s, and its CA's key was not kept. For new tls.extraNames, delete that Secret and upgrade again: clients then need the new ca.crt" $name $use $host) }}
+{{- end }}
+{{- end }}
 data: {{ toJson .data }}
 {{- else }}
 {{- $ca := genCAWithKey (print "urd " $use " CA") $days (genPrivateKey "ecdsa") }}
@@ -38,8 +38,7 @@ data:
 apiVersion: v1
 kind: Secret
 metadata:
-  {{- include "urd.metadata" (list . "-root") | nindent 2 }}
-  annotations: { helm.sh/resource-policy: keep }
+  {{- include "urd.keptMetadata" (list . "-root") | nindent 2 }}
 {{- with lookup "v1" "Secret" $namespace (print $name "-root") }}
 data: {{ toJson .data }}
 {{- else }}

@@ -1,6 +1,7 @@
 {{- $scheme := include "urd.scheme" . }}
 {{- $own := print $scheme "://$(POD_NAME)." (include "urd.domain" .) }}
 {{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "urd.selector" . | fromYaml)) }}
+{{- $zoneSpread := .Values.zoneSpread | default "preferred" }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -15,11 +16,10 @@ spec:
       {{- include "urd.selector" . | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "urd.selector" . | nindent 8 }}
-      annotations: {{ toJson .Values.podAnnotations }}
+      {{- include "urd.podMetadata" (list . "member") | nindent 6 }}
     spec:
       {{- include "urd.pod" . | nindent 6 }}
+      serviceAccountName: {{ include "urd.serviceAccount" . | quote }}
       affinity:
         podAntiAffinity:
           {{- if eq .Values.antiAffinity "required" }}
@@ -27,7 +27,15 @@ spec:
           {{- else }}
           preferredDuringSchedulingIgnoredDuringExecution: [{ weight: 100, podAffinityTerm: {{ toJson $apart }} }]
           {{- end }}
+      {{- if or .Values.topologySpreadConstraints (eq $zoneSpread "none") }}
       topologySpreadConstraints: {{ toJson .Values.topologySpreadConstraints }}
+      {{- else }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (eq $zoneSpread "required") }}
+          labelSelector: {{ toJson $apart.labelSelector }}
+      {{- end }}
       # A member transfers its leadership and writes a checkpoint.
       terminationGracePeriodSeconds: 60
       containers:
@@ -62,8 +70,20 @@ spec:
             {{- end }}
           envFrom:
             - configMapRef: { name: {{ include "urd.name" . }}-cluster }
+            {{- with (.Values.backup).secret }}
+            - secretRef: { name: {{ quote . }} }
+            {{- end }}
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: ETCD_SURVIVOR_FILE, value: /etc/urd/cluster/survivor }
+            - { name: ETCD_RESET_WHEN_REMOVED, value: "true" }
+            {{- with (.Values.backup).bucket }}
+            - { name: ETCD_ARCHIVE_URL, value: {{ quote . }} }
+            - { name: ETCD_REQUIRE_EMPTY_ARCHIVE, value: "true" }
+            {{- end }}
+            {{- with (.Values.backup).recipient }}
+            - { name: ETCD_ARCHIVE_RECIPIENT, value: {{ quote . }} }
+            {{- end }}
             {{- if .Values.auth.enabled }}
             - { name: ETCD_INITIAL_ROOT_PASSWORD_FILE, value: /etc/urd/root/password }
             {{- end }}
@@ -93,31 +113,32 @@ spec:
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/urd }
+            - { name: cluster, mountPath: /etc/urd/cluster, readOnly: true }
+            {{- include "urd.clientMounts" . | nindent 12 }}
+            {{- include "urd.backupMounts" . | nindent 12 }}
             {{- if .Values.tls.enabled }}
-            - { name: server, mountPath: /etc/urd/server, readOnly: true }
             - { name: peer, mountPath: /etc/urd/peer, readOnly: true }
-            {{- end }}
-            {{- if .Values.tls.clientSecret }}
-            - { name: client, mountPath: /etc/urd/client, readOnly: true }
             {{- end }}
             {{- if .Values.auth.enabled }}
             - { name: root, mountPath: /etc/urd/root, readOnly: true }
             {{- end }}
-      {{- if or .Values.tls.enabled .Values.auth.enabled }}
-      # 288 is the mode 0440.
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
+        - { name: cluster, configMap: { name: {{ include "urd.name" . }}-cluster } }
+        {{- include "urd.clientVolumes" . | nindent 8 }}
+        {{- include "urd.backupVolumes" . | nindent 8 }}
+        {{- if .Values.tls.enabled }}
+        - { name: peer, secret: { secretName: {{ include "urd.peerSecret" . | quote }}, defaultMode: 288 } }
+        {{- end }}
         {{- if .Values.auth.enabled }}
         - name: root
           secret: { secretName: {{ include "urd.rootSecret" . | quote }}, items: [{ key: password, path: password }], defaultMode: 288 }
         {{- end }}
-        {{- if .Values.tls.enabled }}
-        - { name: server, secret: { secretName: {{ include "urd.serverSecret" . | quote }}, defaultMode: 288 } }
-        - { name: peer, secret: { secretName: {{ include "urd.peerSecret" . | quote }}, defaultMode: 288 } }
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
         {{- end }}
-        {{- with .Values.tls.clientSecret }}
-        - { name: client, secret: { secretName: {{ quote . }}, defaultMode: 288 } }
-        {{- end }}
-      {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -73,8 +73,16 @@ def volume(name):
     path.mkdir(parents=True, exist_ok=True)
     give_to_group(path, 0o2775)
     if all(claim["metadata"]["name"] != name for claim in owner["spec"].get("volumeClaimTemplates", [])):
-        (source,) = [one["secret"] for one in pod["volumes"] if one["name"] == name]
-        files = secret(source["secretName"])
+        (declared,) = [one for one in pod["volumes"] if one["name"] == name]
+        match declared:
+            case {"secret": source}:
+                files = secret(source["secretName"])
+            case {"configMap": source}:
+                files = {key: text.encode() for key, text in of_kind("ConfigMap")[source["name"]]["data"].items()}
+            case {"emptyDir": source}:
+                files = {}
+            case _:
+                sys.exit(f"unknown kind of volume: {declared}")
         for item in source.get("items", [{"key": key, "path": key} for key in files]):
             (path / item["path"]).write_bytes(files[item["key"]])
             give_to_group(path / item["path"], source.get("defaultMode", 0o644))

@@ -1,0 +1,103 @@
+{{- /* The checks of values that the schema cannot express. A value that could not take effect is refused. */ -}}
+{{- $name := include "urd.name" . }}
+{{- $members := int .Values.members }}
+{{- $isNew := eq .Values.initialClusterState "new" }}
+{{- $before := include "urd.membersBefore" . | int }}
+{{- $backup := .Values.backup | default dict }}
+{{- $restore := .Values.restore | default "" | toString }}
+
+{{- if not (regexMatch "^[a-z]([a-z0-9-]{0,50}[a-z0-9])?$" $name) }}
+{{- fail (printf "%s is no name for a StatefulSet and its Service: set fullnameOverride to at most 52 of a-z, 0-9 and -, beginning with a letter" $name) }}
+{{- end }}
+{{- if and $isNew (not $before) (not (has $members (list 1 3 5))) }}
+{{- fail (printf "members is %d, but a new cluster has 1, 3 or 5" $members) }}
+{{- end }}
+{{- range $key := list "serverSecret" "peerSecret" "clientSecret" "extraNames" }}
+{{- if and (get $.Values.tls $key) (not $.Values.tls.enabled) }}
+{{- fail (printf "tls.%s needs tls.enabled=true" $key) }}
+{{- end }}
+{{- end }}
+{{- if and .Values.tls.clientSecret (not .Values.tls.serverSecret) }}
+{{- fail "tls.clientSecret needs tls.serverSecret, whose ca.crt verifies the clients" }}
+{{- end }}
+{{- if and .Values.tls.extraNames .Values.tls.serverSecret }}
+{{- fail "tls.extraNames has no effect with tls.serverSecret: put the names into that certificate" }}
+{{- end }}
+{{- if and .Values.auth.rootSecret (not .Values.auth.enabled) }}
+{{- fail "auth.rootSecret needs auth.enabled=true" }}
+{{- end }}
+{{- /* These releases ignore the variable with root's password. They may only continue a cluster that has authentication. */}}
+{{- if and .Values.auth.enabled (include "urd.isImageOld" .) }}
+{{- if not (lookup "apps/v1" "StatefulSet" .Release.Namespace $name | toJson | contains "ETCDCTL_PASSWORD") }}
+{{- fail (printf "image.tag=%s cannot enable authentication by itself: use 0.3.0 or later, or the chart of that release" .Values.image.tag) }}
+{{- end }}
+{{- end }}
+{{- $changes := and $before (ne $before $members) }}
+{{- if and (include "urd.isImageOld" .) (or .Values.survivor $restore $backup.bucket .Values.removeMembersFirst (and $changes $isNew)) }}
+{{- fail (printf "backup, restore, survivor and a change of members need 0.3.0 or later, but image.tag is %s" .Values.image.tag) }}
+{{- end }}
+{{- with lookup "v1" "ConfigMap" .Release.Namespace (print $name "-cluster") }}
+{{- if ne (contains "=https://" .data.ETCD_INITIAL_CLUSTER) $.Values.tls.enabled }}
+{{- fail "tls.enabled cannot be changed, because the members have stored their peer URLs" }}
+{{- end }}
+{{- end }}
+
+{{- $certManager := .Values.tls.certManager | default dict }}
+{{- if and $certManager.enabled (or (not .Values.tls.enabled) (and .Values.tls.serverSecret .Values.tls.peerSecret)) }}
+{{- fail "tls.certManager.enabled has no certificate to make: it needs tls.enabled, and no tls.serverSecret or no tls.peerSecret" }}
+{{- end }}
+{{- if and $certManager.issuerRef (or (not $certManager.enabled) .Values.tls.serverSecret) }}
+{{- fail "tls.certManager.issuerRef needs tls.certManager.enabled=true, and no tls.serverSecret" }}
+{{- end }}
+
+{{- with .Values.survivor }}
+{{- if not (regexMatch (printf "^%s-[0-%d]$" $name (sub $members 1)) .) }}
+{{- fail (printf "survivor is %s, but the pods are %s-0 to %s-%d" . $name $name (sub $members 1)) }}
+{{- end }}
+{{- end }}
+
+{{- range $key := list "secret" "recipient" }}
+{{- if and (get $backup $key) (not $backup.bucket) }}
+{{- fail (printf "backup.%s needs backup.bucket" $key) }}
+{{- end }}
+{{- end }}
+{{- $needsIdentity := and $backup.recipient (or $backup.verifySchedule (and $restore (not (hasPrefix "/" $restore)))) }}
+{{- if and $needsIdentity (not $backup.secret) }}
+{{- fail "verifying or restoring an encrypted backup needs backup.secret, with the private key as `identity`" }}
+{{- end }}
+{{- if and $needsIdentity $backup.secret }}
+{{- with lookup "v1" "Secret" .Release.Namespace $backup.secret }}
+{{- if not (dig "data" "identity" "" .) }}
+{{- fail (printf "the Secret %s has no key `identity`: add the private key of backup.recipient, or set backup.verifySchedule to \"\"" $backup.secret) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- if and $restore (not $isNew) }}
+{{- fail "restore needs initialClusterState=new" }}
+{{- end }}
+{{- if hasPrefix "/" $restore }}
+{{- if not .Values.extraVolumeMounts }}
+{{- fail (printf "restore names the snapshot %s, so extraVolumes and extraVolumeMounts must bring it into the pods" $restore) }}
+{{- end }}
+{{- else if and $restore (not $backup.bucket) }}
+{{- fail "restore needs backup.bucket, unless it is the absolute path of a snapshot" }}
+{{- else if and $restore (not (regexMatch "^(newest|[0-9.e+]+|[0-9]{4}-[0-9-]{5}T.*)$" $restore)) }}
+{{- fail (printf "restore is %s: write newest, a revision, a time like 2026-03-01T12:00:00Z, or the absolute path of a snapshot" $restore) }}
+{{- end }}
+
+{{- if and (.Values.serviceAccount).name (.Values.serviceAccount).annotations }}
+{{- fail "serviceAccount.annotations has no effect with serviceAccount.name: annotate that account" }}
+{{- end }}
+{{- range $key := list "clients" "metrics" }}
+{{- if and (get ($.Values.networkPolicy | default dict) $key) (not $.Values.networkPolicy.enabled) }}
+{{- fail (printf "networkPolicy.%s needs networkPolicy.enabled=true" $key) }}
+{{- end }}
+{{- end }}
+{{- if and .Values.topologySpreadConstraints (eq (.Values.zoneSpread | default "") "required") }}
+{{- fail "zoneSpread has no effect with topologySpreadConstraints: add the zones there" }}
+{{- end }}
+{{- range $label := list "name" "instance" "component" }}
+{{- if hasKey (merge dict ($.Values.podLabels | default dict) ($.Values.commonLabels | default dict)) (print "app.kubernetes.io/" $label) }}
+{{- fail (printf "the chart selects its pods by the label app.kubernetes.io/%s, so podLabels and commonLabels cannot set it" $label) }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,25 @@
+{{- if (.Values.networkPolicy).enabled }}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "urd.metadata" (list . "") | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "urd.selector" . | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{ port: peer }]
+      from:
+        - podSelector: { matchLabels: {{ include "urd.selector" . | fromYaml | toJson }} }
+    - ports: [{ port: client }]
+      {{- with .Values.networkPolicy.clients }}
+      from:
+        - podSelector: { matchLabels: {{ include "urd.labels" $ | fromYaml | toJson }} }
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+    - ports: [{ port: metrics }]
+      {{- with .Values.networkPolicy.metrics }}
+      from: {{ toJson . }}
+      {{- end }}
+{{- end }}

@@ -1,0 +1,49 @@
+{{- if and (.Values.backup).bucket (.Values.backup).verifySchedule }}
+# Restores the backup in a temporary directory, and compares it with the cluster.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  {{- if gt (len (include "urd.name" .)) 45 }}
+  {{- fail "the name of the CronJob would be too long: set fullnameOverride to at most 45 characters" }}
+  {{- end }}
+  {{- include "urd.metadata" (list . "-verify") | nindent 2 }}
+spec:
+  schedule: {{ quote .Values.backup.verifySchedule }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 2
+      template:
+        metadata:
+          {{- include "urd.podMetadata" (list . "verification") | nindent 10 }}
+        spec:
+          {{- include "urd.pod" . | nindent 10 }}
+          serviceAccountName: {{ include "urd.serviceAccount" . | quote }}
+          restartPolicy: Never
+          containers:
+            - name: verify
+              {{- include "urd.container" . | nindent 14 }}
+              command: [urdutl, archive, verify]
+              args:
+                - {{ quote .Values.backup.bucket }}
+                - --endpoints={{ include "urd.endpoint" . }}
+                {{- if .Values.backup.recipient }}
+                - --identity=/etc/urd/backup/identity
+                {{- end }}
+              {{- with .Values.backup.secret }}
+              envFrom:
+                - secretRef: { name: {{ quote . }} }
+              {{- end }}
+              env:
+                {{- include "urd.clientEnv" . | trim | nindent 16 }}
+                {{- range .Values.extraEnv }}
+                - {{ toJson . }}
+                {{- end }}
+              resources: {{ toJson .Values.resources }}
+              volumeMounts:
+                {{- include "urd.clientMounts" . | nindent 16 }}
+                {{- include "urd.backupMounts" . | nindent 16 }}
+          volumes:
+            {{- include "urd.clientVolumes" . | nindent 12 }}
+            {{- include "urd.backupVolumes" . | nindent 12 }}
+{{- end }}
