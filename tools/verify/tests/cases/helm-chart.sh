@@ -64,6 +64,21 @@ refused '1, 3 or 5' members=2
 refused replicas replicas=3
 refused 'needs tls.serverSecret' tls.clientSecret=client
 refused 'cannot enable authentication' image.tag=0.2.0
+refused 'needs backup.bucket' restore=newest
+refused 'write newest' backup.bucket=s3://b/p,restore=yesterday
+refused 'needs backup.secret' backup.bucket=s3://b/p,backup.recipient=age1x
+refused 'urd-0 to urd-2' survivor=urd-3
+refused 'needs networkPolicy.enabled' 'networkPolicy.clients[0].podSelector.matchLabels.a=b'
+# renders TEXT FLAG...
+renders() { render "${@:2}" && grep -qF -- "$1" "$T/manifests" || wrong "$* renders no such text: $(cat "$T/helm.log")"; }
+renders "\"r.example/urd:1@sha256:$(printf %064d 0)\"" --set-string "global.imageRegistry=r.example,image.tag=1,image.digest=sha256:$(printf %064d 0)"
+renders 'ETCD_RESTORE_TO: "12345678"' --set backup.bucket=s3://b/p --set-json restore=12345678
+renders urd-extra --set-json 'extraObjects=[{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "{{ .Release.Name }}-extra"}}]'
+renders runAsNonRoot --api-versions security.openshift.io/v1
+! grep -q 65532 "$T/manifests" || wrong 'the pods have a user id on OpenShift'
+# Argo CD renders the chart at each sync, and cannot read Secrets.
+for nth in 1 2; do renders 'kind: Certificate' --set tls.certManager.enabled=true,auth.rootSecret=root && cp "$T/manifests" "$T/sync$nth"; done
+cmp -s "$T/sync1" "$T/sync2" || wrong 'the manifests differ from one sync to the next'
 
 # The defaults: three members, TLS and authentication with Secrets that the chart makes.
 quick=(--set 'extraArgs={--bcrypt-cost=4,--shards=1},extraEnv[0].name=ETCDCTL_COMMAND_TIMEOUT,extraEnv[0].value=60s')

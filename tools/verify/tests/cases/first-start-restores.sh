@@ -1,0 +1,36 @@
+#!/bin/bash
+# A first start takes its data from a snapshot of etcd, or from an archive up to a revision or a time. `archive verify` logs in.
+. "$(dirname "$0")/preamble.sh"
+PATH=$(dirname "$URD"):$PATH
+has() { [ "$(urdctl get key --print-value-only)" = "$1" ]; }
+again() {
+    stop
+    rm -r "$T/data"
+}
+refused() { ! "$URD" --name m --data-dir "$T/data" "${URLS[@]}" "${@:2}" >"$T/out" 2>&1 && grep -q -- "$1" "$T/out"; }
+
+run etcd --name m --data-dir "$T/data" "${URLS[@]}" "${FIRST[@]}"
+healthy && urdctl put key of-etcd >/dev/null && urdctl snapshot save "$T/snapshot" >/dev/null 2>&1 || wrong "no snapshot of etcd"
+again
+head -c -1 "$T/snapshot" >"$T/cut"
+refused "$T/cut" --restore-from "$T/cut" || wrong "a cut snapshot is not refused: $(last_words "$T/out")"
+refused 'need an archive' --restore-from "$T/snapshot" --restore-to 2 || wrong "--restore-to is ignored for a snapshot"
+refused 'write a revision' --restore-from "$T/archive" --restore-to yesterday || wrong "--restore-to takes any text"
+serve --restore-from "$T/snapshot" --archive-dir "$T/archive" --archive-interval 100ms --bcrypt-cost 4
+has of-etcd || wrong "the snapshot is not restored"
+
+eventually urdutl archive verify "$T/archive" >/dev/null 2>&1 || wrong "no archive"
+urdctl put key three >/dev/null && urdctl put key four >/dev/null || wrong "no put"
+time=$(date -u +%FT%T.%NZ)
+urdctl put key five >/dev/null && urdctl --user root:sesame auth enable --create-root >/dev/null || wrong "no authentication"
+verify() { urdutl archive verify "$T/archive" --endpoints 127.0.0.1:$C "$@" 2>&1 | grep -q 'as in the cluster'; }
+eventually verify --user root:sesame && verify --user root --password sesame && ETCDCTL_USER=root ETCDCTL_PASSWORD=sesame verify &&
+    verify --user root <<<sesame && ! verify || wrong "urdutl does not log in as urdctl does"
+again
+refused 'in the future' --restore-from "$T/archive" --restore-to 2200-01-01T00:00:00Z || wrong "a later time is taken"
+serve --restore-from "$T/archive" --restore-to 3
+has three || wrong "revision 3 is not restored"
+again
+serve --restore-from "$T/archive" --restore-to "$time"
+has four || wrong "the time is not restored"
+right
