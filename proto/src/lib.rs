@@ -67,3 +67,6 @@ package! {
 
 /// This crate's `.proto` files as an encoded `google.protobuf.FileDescriptorSet`, without source positions.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// The name for `grpc.health.v1.Health.Check` that is `NOT_SERVING` while a member sends its clients to the others.
+pub const NEW_CLIENTS_SERVICE: &str = "urd.NewClients";

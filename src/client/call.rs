@@ -13,6 +13,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 use urd_proto::etcdserverpb as pb;
+use urd_proto::grpc_health_v1::health_check_response::ServingStatus;
+use urd_proto::grpc_health_v1::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::raw::Raw;
 
@@ -117,6 +119,14 @@ impl<T> Link<T> {
     /// Requests the status of the member.
     pub async fn status(&self) -> Result<pb::StatusResponse, Status> {
         self.unary("/etcdserverpb.Maintenance/Status", &self.metadata, pb::StatusRequest {}).await
+    }
+
+    /// Whether the member sends its clients to the others. etcd and earlier releases respond with an error.
+    pub async fn sheds_clients(&self) -> Result<bool, Status> {
+        let request = HealthCheckRequest { service: urd_proto::NEW_CLIENTS_SERVICE.to_owned() };
+        let response: HealthCheckResponse =
+            self.unary("/grpc.health.v1.Health/Check", &self.metadata, request).await?;
+        Ok(response.status() == ServingStatus::NotServing)
     }
 
     /// Logs in with `Auth.Authenticate`, and returns the auth token. `None` if authentication is not enabled.

@@ -76,6 +76,9 @@ impl Check {
             Self::LinearizableRead if node.is_starting() => {
                 Err(format!("{}{}", self::STARTING, super::etcd_peers::hint()))
             }
+            Self::LinearizableRead if node.published().sheds_clients => unless(Some(
+                "this member cannot keep up with the cluster, and sends its clients to the others",
+            )),
             // Without a leader or a quorum, this check fails when its linearizable read times out.
             Self::LinearizableRead => {
                 unless(migration::why_incomplete(&**node))?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::future::or;
 use urd_base::error::Unavailable;
+use urd_proto::NEW_CLIENTS_SERVICE;
 use urd_proto::grpc_health_v1::health_check_response::ServingStatus;
 use urd_proto::grpc_health_v1::{
     HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse,
@@ -34,12 +35,14 @@ fn response(is_refusing: bool) -> HealthCheckResponse {
     HealthCheckResponse { status: status.into() }
 }
 
-/// Answers `Health.Check`. Only the empty service name, which represents the whole server, is known.
+/// Answers `Health.Check`. The empty service name represents the whole server.
 pub fn check<N: State>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
-    if !decode::<HealthCheckRequest>(message)?.service.is_empty() {
-        return Err(Status::new(Code::NotFound, "unknown service"));
-    }
-    Ok(Encoded::new(&response(refuses_reads(node))))
+    let is_refusing = match decode::<HealthCheckRequest>(message)?.service.as_str() {
+        "" => refuses_reads(node),
+        NEW_CLIENTS_SERVICE => node.published().sheds_clients,
+        _ => return Err(Status::new(Code::NotFound, "unknown service")),
+    };
+    Ok(Encoded::new(&response(is_refusing)))
 }
 
 /// Answers `Health.List` with only the status of the whole server, under the empty service name.

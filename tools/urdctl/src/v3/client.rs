@@ -263,14 +263,15 @@ impl CommandPolicy {
         let channel = connector.channel(settings).await;
         let channel = channel.map_err(|error| first_cause(&error))?;
         let link = Link::new(endpoint.to_owned(), channel, self.answer_bytes_max);
-        // Of several endpoints, accept only one that responds to a status request. An error from the server counts as a response.
-        if self.endpoints.len() > 1
-            && let Err(status) = link.status().await
-            && is_broken(&status)
-        {
-            return Err(reason(&status));
+        if self.endpoints.len() == 1 {
+            return Ok(link);
         }
-        Ok(link)
+        // Of several endpoints, accept only one that responds. An error from the server counts as a response.
+        match link.sheds_clients().await {
+            Ok(true) => Err("it sends its clients to the other members".to_owned()),
+            Err(status) if is_broken(&status) => Err(reason(&status)),
+            Ok(false) | Err(_) => Ok(link),
+        }
     }
 }
 

@@ -32,6 +32,8 @@ curl -fsm 5 --http2-prior-knowledge "http://127.0.0.1:$C/livez" >/dev/null || wr
 for value in 5 6 7 8 9; do
     ETCDCTL_ENDPOINTS=127.0.0.1:$C,127.0.0.1:$((C + 10)) etcdctl put key $value >/dev/null || wrong "etcd's client uses the frozen member"
 done
+ETCDCTL_ENDPOINTS=127.0.0.1:$C,127.0.0.1:$((C + 10)) "$(dirname "$URD")/urdctl" put key 10 >/dev/null 2>&1 || wrong "urdctl uses the frozen member"
+curl -sm 5 "http://127.0.0.1:$((C + 2))/readyz" | grep -q 'sends its clients to the others' || wrong "it is ready while it sheds"
 etcdctl --dial-timeout 30s --command-timeout 30s put key last >"$T/out" 2>&1 &
 waiting=$!
 fsfreeze -u "$T/m0"
