@@ -53,7 +53,7 @@ tls:
   # Validity of the certificates that the chart makes.
   days: 3650
   certManager:
-    # cert-manager makes and renews the certificates that the values do not name, each with a CA of its own.
+    # cert-manager makes and renews the certificates that the values do not name, each with its own CA.
     enabled: false
     # Another issuer of the certificate for clients, as in a Certificate.
     issuerRef: {}

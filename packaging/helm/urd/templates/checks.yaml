@@ -42,6 +42,16 @@
 {{- end }}
 {{- end }}
 
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $claim := (first .spec.volumeClaimTemplates).spec }}
+{{- $units := "[KMGT]i?$" }}
+{{- $size := $claim.resources.requests.storage }}
+{{- $isOtherSize := and (eq (regexFind $units $size) (regexFind $units $.Values.storage.size)) (ne $size $.Values.storage.size) }}
+{{- if or $isOtherSize (ne ($claim.storageClassName | default "") $.Values.storage.className) }}
+{{- fail (printf "Kubernetes cannot change the storage of a StatefulSet: enlarge the claims, run `kubectl delete statefulset %s --cascade=orphan`, and upgrade again" $name) }}
+{{- end }}
+{{- end }}
+
 {{- $certManager := .Values.tls.certManager | default dict }}
 {{- if and $certManager.enabled (or (not .Values.tls.enabled) (and .Values.tls.serverSecret .Values.tls.peerSecret)) }}
 {{- fail "tls.certManager.enabled has no certificate to make: it needs tls.enabled, and no tls.serverSecret or no tls.peerSecret" }}

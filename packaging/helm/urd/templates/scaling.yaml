@@ -6,6 +6,8 @@ metadata:
 spec:
   {{- include "urd.pod" $top | nindent 2 }}
   restartPolicy: OnFailure
+  # The Job of an earlier revision must not go on beside this one.
+  terminationGracePeriodSeconds: 1
   containers:
     - name: scale
       {{- include "urd.container" $top | nindent 6 }}
@@ -27,13 +29,13 @@ spec:
 {{- end -}}
 
 {{- if not (include "urd.isImageOld" .) }}
-{{- $pod := include "urd.scalingPod" (list .) }}
+{{- $pod := include "urd.scalingPod" (list . "--hold=15s") }}
 # This is no hook: with --wait, Helm would run one only after the new pods are ready, and they wait for it.
-# A Job cannot be changed, so its name follows from all that makes a new run necessary.
+# A Job cannot be changed, so each revision has another one. For Argo CD all revisions are the first, so values count, too.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- include "urd.metadata" (list . (print "-scale-" (print $pod .Values.survivor | sha256sum | trunc 4))) | nindent 2 }}
+  {{- include "urd.metadata" (list . (print "-scale-" (print $pod .Values.survivor .Release.Revision | sha256sum | trunc 4))) | nindent 2 }}
 spec:
   backoffLimit: 1000
   template:

@@ -18,7 +18,8 @@ type: kubernetes.io/tls
 {{- $der := regexReplaceAll "-----[^-]*-----|\\s" (get .data "tls.crt" | b64dec) "" | b64dec }}
 {{- range $host := $names }}
 {{- if not (contains (ternary (printf "%c%s" (len $host) $host) $host (lt (len $host) 128)) $der) }}
-{{- fail (printf "the certificate in the Secret %s-%s-tls lacks %s, and its CA's key was not kept. For new tls.extraNames, delete that Secret and upgrade again: clients then need the new ca.crt" $name $use $host) }}
+{{- $advice := ternary "For new tls.extraNames, delete that Secret and upgrade again: clients then need the new ca.crt" "clusterDomain cannot be changed" (has $host $.Values.tls.extraNames) }}
+{{- fail (printf "the certificate in the Secret %s-%s-tls lacks %s. %s" $name $use $host $advice) }}
 {{- end }}
 {{- end }}
 data: {{ toJson .data }}

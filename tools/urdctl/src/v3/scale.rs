@@ -2,7 +2,7 @@
 //!
 //! Each step is chosen from the cluster's current members. So the command may be interrupted and repeated at any moment.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use urd_base::url::Url;
 use urd_proto::etcdserverpb as pb;
@@ -11,6 +11,7 @@ use super::client::Client;
 use super::global::Global;
 use super::methods::{MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, MEMBER_REMOVE};
 use crate::failure::Failure;
+use crate::go;
 use crate::output::print;
 
 /// Pause after a step that has to wait.
@@ -27,6 +28,9 @@ pub(crate) struct Args {
     /// Keep members whose peer URLs do not contain this text
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     among: String,
+    /// End only when the members have been right for this long, and so undo the last steps of an earlier run
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = go::duration)]
+    hold: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +41,10 @@ struct Wanted {
 
 impl Wanted {
     fn parse(text: &str) -> Result<Self, String> {
-        let (name, url) = text.split_once('=').ok_or("write NAME=PEER_URL")?;
+        let (name, url) = text.split_once('=').unwrap_or_default();
+        if name.is_empty() {
+            return Err("write NAME=PEER_URL".to_owned());
+        }
         Ok(Self { name: name.to_owned(), url: Url::parse(url)?.to_string() })
     }
 
@@ -55,18 +62,24 @@ enum Step<'a> {
 }
 
 impl Args {
-    /// Members are added before voters are removed, so that an exchange never lowers the redundancy.
-    fn next_step<'a>(&'a self, members: &'a [pb::Member]) -> Step<'a> {
+    /// Members are added before voters are removed, so that an exchange never lowers the redundancy. The member at the
+    /// `endpoint` of this command leaves last.
+    fn next_step<'a>(&'a self, members: &'a [pb::Member], endpoint: u64) -> Step<'a> {
         let is_wanted = |member: &pb::Member| self.wanted.iter().any(|wanted| wanted.is(member));
         let is_among =
             |member: &pb::Member| member.peer_ur_ls.iter().any(|url| url.contains(&self.among));
         let surplus = members.iter().filter(|member| !is_wanted(member) && is_among(member));
-        let last = surplus.max_by_key(|member| (member.is_learner, &member.peer_ur_ls));
+        let last = surplus
+            .max_by_key(|member| (member.id != endpoint, member.is_learner, &member.peer_ur_ls));
         let learner = members.iter().find(|member| member.is_learner && is_wanted(member));
         let missing =
             self.wanted.iter().find(|wanted| !members.iter().any(|member| wanted.is(member)));
         match (last, learner, missing) {
-            (Some(member), ..) if member.is_learner || self.only_remove => Step::Remove(member),
+            (Some(member), ..)
+                if member.is_learner && member.id != endpoint || self.only_remove =>
+            {
+                Step::Remove(member)
+            }
             _ if self.only_remove => Step::Done,
             (_, Some(member), _) => Step::Promote(member),
             (_, _, Some(wanted)) => Step::Add(wanted),
@@ -75,7 +88,27 @@ impl Args {
         }
     }
 
-    fn check(&self, members: &[pb::Member]) -> Result<(), Failure> {
+    fn check_list(&self) -> Result<(), Failure> {
+        for (nth, wanted) in self.wanted.iter().enumerate() {
+            for earlier in &self.wanted[..nth] {
+                if earlier.name == wanted.name {
+                    return Err(Failure::bad_arguments(format!(
+                        "{} is in the list twice: give one URL for each member",
+                        wanted.name
+                    )));
+                }
+                if earlier.url == wanted.url {
+                    return Err(Failure::bad_arguments(format!(
+                        "{} and {} have the same URL",
+                        earlier.name, wanted.name
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_members(&self, members: &[pb::Member]) -> Result<(), Failure> {
         if members.iter().any(|member| self.wanted.iter().any(|wanted| wanted.is(member))) {
             return Ok(());
         }
@@ -85,52 +118,68 @@ impl Args {
     }
 }
 
+/// The result of one look at the cluster.
+enum Progress {
+    Changed,
+    Waits(Failure),
+    /// The cluster has the wanted members, and so many in all.
+    Done(usize),
+    /// The last step has removed the member at the endpoint. The cluster has so many members.
+    DoneAndGone(usize),
+}
+
 pub(crate) async fn run(global: &Global, args: &Args) -> Result<(), Failure> {
-    for (nth, wanted) in args.wanted.iter().enumerate() {
-        if args.wanted[..nth]
-            .iter()
-            .any(|earlier| earlier.name == wanted.name || earlier.url == wanted.url)
-        {
-            return Err(Failure::bad_arguments(format!(
-                "{} is in the list twice: give one URL for each member",
-                wanted.name
-            )));
-        }
-    }
+    args.check_list()?;
     let client = Client::new(global)?;
     let mut printed = String::new();
-    loop {
-        let reason =
-            match client.call(&MEMBER_LIST, &pb::MemberListRequest { linearizable: true }).await {
-                Ok(list) => {
-                    args.check(&list.members)?;
-                    let step = args.next_step(&list.members);
-                    if step == Step::Done {
-                        return print(format!("The cluster has {} members\n", list.members.len()));
-                    }
-                    match carry_out(&client, &step).await {
-                        Ok(done) => {
-                            print(done + "\n")?;
-                            continue;
-                        }
-                        Err(failure) if failure.to_string().contains("permission denied") => {
-                            return Err(failure);
-                        }
-                        Err(failure) => failure,
-                    }
+    let mut changed = Instant::now();
+    let members = loop {
+        match advance(&client, args).await? {
+            Progress::Done(members) if changed.elapsed() >= args.hold => break members,
+            Progress::DoneAndGone(members) => break members,
+            Progress::Done(_) => tokio::time::sleep(PAUSE).await,
+            Progress::Changed => changed = Instant::now(),
+            Progress::Waits(reason) => {
+                if reason.to_string() != printed {
+                    printed = reason.to_string();
+                    eprintln!("waiting: {printed}");
                 }
-                Err(failure) if failure.is_transient() => {
-                    client.disconnect();
-                    failure.context("no member responds")
-                }
-                Err(failure) => return Err(failure),
-            };
-        if reason.to_string() != printed {
-            printed = reason.to_string();
-            eprintln!("waiting: {printed}");
+                tokio::time::sleep(PAUSE).await;
+                changed = Instant::now();
+            }
         }
-        tokio::time::sleep(PAUSE).await;
+    };
+    print(format!("Members of the cluster: {members}\n"))
+}
+
+/// Lists the members, and tries the next step.
+async fn advance(client: &Client, args: &Args) -> Result<Progress, Failure> {
+    let list = match client.call(&MEMBER_LIST, &pb::MemberListRequest { linearizable: true }).await
+    {
+        Ok(list) => list,
+        Err(failure) if failure.is_transient() => {
+            client.disconnect();
+            return Ok(Progress::Waits(failure.context("no member responds")));
+        }
+        Err(failure) => return Err(failure),
+    };
+    args.check_members(&list.members)?;
+    let endpoint = list.header.unwrap_or_default().member_id;
+    let step = args.next_step(&list.members, endpoint);
+    if step == Step::Done {
+        return Ok(Progress::Done(list.members.len()));
     }
+    match carry_out(client, &step).await {
+        Ok(done) => print(done + "\n")?,
+        Err(failure) if failure.to_string().contains("permission denied") => return Err(failure),
+        Err(failure) => return Ok(Progress::Waits(failure)),
+    }
+    Ok(match step {
+        Step::Remove(member) if member.id == endpoint => {
+            Progress::DoneAndGone(list.members.len() - 1)
+        }
+        _ => Progress::Changed,
+    })
 }
 
 /// Returns what has changed. The leader refuses a step that would endanger the majority.
@@ -183,6 +232,7 @@ mod tests {
         let url = |letter: char| format!("http://{}.here:1", letter.to_ascii_lowercase());
         let wanted = wanted.chars().map(|it| Wanted { name: it.into(), url: url(it) }).collect();
         let member = |it: char| pb::Member {
+            id: it.into(),
             name: it.into(),
             peer_ur_ls: vec![url(it)],
             is_learner: it.is_uppercase(),
@@ -191,7 +241,9 @@ mod tests {
         let foreign =
             pb::Member { peer_ur_ls: vec!["http://far:1".to_owned()], ..Default::default() };
         let members: Vec<pb::Member> = members.chars().map(member).chain([foreign]).collect();
-        match (Args { wanted, only_remove, among: ".here".to_owned() }).next_step(&members) {
+        match (Args { wanted, only_remove, among: ".here".to_owned(), hold: Duration::ZERO })
+            .next_step(&members, 'x'.into())
+        {
             Step::Remove(member) => format!("remove {}", member.name),
             Step::Promote(member) => format!("promote {}", member.name),
             Step::Add(wanted) => format!("add {}", wanted.name),
@@ -208,6 +260,7 @@ mod tests {
         assert_eq!(step("abd", "aBc", true), "remove c");
         assert_eq!(step("abd", "abc", false), "add d");
         assert_eq!(step("abd", "abCe", false), "remove C");
+        assert_eq!(step("a", "abx", false), "remove b", "x is the endpoint");
         assert_eq!(step("abc", "aB", true), "done");
     }
 }
