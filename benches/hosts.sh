@@ -1,4 +1,4 @@
-# Shared by `calm` and `sites`: members in network namespaces of their own, with links that delay and lose packets.
+# Shared by `calm` and `sites`: members in separate network namespaces, with links that delay and lose packets.
 # It needs root, iproute2, and Debian's vde-wirefilter and vde2. $URD is the server, with `urdctl` and `benchmark` beside it.
 
 [ -n "${OWN_NAMESPACES:-}" ] || OWN_NAMESPACES=1 exec unshare --net --mount-proc --pid --fork --kill-child bash "$0" "$@"

@@ -87,13 +87,6 @@ fn target(text: &str) -> Result<Target, String> {
     time.map_err(|_| "write a revision, or a time like 2026-03-01T12:00:00Z".to_owned())
 }
 
-pub(super) fn is_required_empty(settings: &Settings) -> Result<bool, Failure> {
-    settings.read("require-empty-archive", |text| match values::boolean(text)? {
-        true if settings.text("archive-url").is_empty() => Err("it needs --archive-url".to_owned()),
-        is_required => Ok(is_required),
-    })
-}
-
 pub(super) fn build(
     settings: &Settings,
     warnings: &mut Vec<String>,

@@ -18,6 +18,7 @@ use super::{
     features, gates, logging, migration, monitoring, network, tls,
 };
 use crate::auth::{self, TokenOptions};
+use crate::unattended;
 
 pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<Config, Failure> {
     let name = settings.text("name").to_owned();
@@ -62,16 +63,14 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         auto_disarm: settings.read("auto-disarm", values::boolean)?,
         scrub_interval: settings.read("scrub-interval", values::duration_with_days)?,
         auto_rejoin: settings.read("auto-rejoin", values::boolean)?,
-        resets_when_removed: resets_when_removed(settings, warnings)?,
-        survivor_file: settings.path("survivor-file"),
+        unattended: unattended::build(settings, warnings)?,
         leader_priority: leader_priority(settings)?,
         is_arbiter: settings.read("arbiter", values::boolean)?,
         learner_serves_clients: settings.read("learner-serves-clients", values::boolean)?,
         sheds_clients: settings.read("shed-clients", values::boolean)?,
         compress_values: settings.read("compress-values", values::boolean)?,
         snapshot_count: settings.read_nonzero("snapshot-count", values::unsigned)?,
-        snapshot_catchup_entries: number::<usize>(settings, "snapshot-catchup-entries")?
-            .clamp(1, limits::WINDOW_ENTRIES_MAX),
+        snapshot_catchup_entries: snapshot_catchup_entries(settings)?,
         cors: settings.read("cors", values::origins)?,
         enable_grpc_gateway: settings.read("enable-grpc-gateway", values::boolean)?,
         enable_v2: settings.read("enable-v2", values::boolean)?,
@@ -88,7 +87,6 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         monitoring: monitoring::build(settings, warnings)?,
         archive: archive::build(settings, warnings)?,
         restore: archive::restore(settings, warnings)?,
-        requires_empty_archive: archive::is_required_empty(settings)?,
         name,
     })
 }
@@ -366,17 +364,7 @@ fn shards(text: &str) -> Result<NonZeroUsize, String> {
     NonZeroUsize::new(shards).ok_or_else(|| "must be at least 1".to_owned())
 }
 
-fn resets_when_removed(settings: &Settings, warnings: &mut Vec<String>) -> Result<bool, Failure> {
-    let rejoins = settings.read("auto-rejoin", values::boolean)?;
-    let resets = settings.read("reset-when-removed", |text| match values::boolean(text)? {
-        true if !rejoins => {
-            Err("it needs --auto-rejoin, so that the empty member begins no cluster".to_owned())
-        }
-        resets => Ok(resets),
-    })?;
-    if resets && settings.path("wal-dir").is_some() {
-        warnings.push("--reset-when-removed has no effect with --wal-dir".to_owned());
-        return Ok(false);
-    }
-    Ok(resets)
+fn snapshot_catchup_entries(settings: &Settings) -> Result<usize, Failure> {
+    let entries: usize = number(settings, "snapshot-catchup-entries")?;
+    Ok(entries.clamp(1, limits::WINDOW_ENTRIES_MAX))
 }

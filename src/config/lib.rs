@@ -43,6 +43,7 @@ mod table;
 mod tests;
 mod tls;
 pub mod traces;
+pub mod unattended;
 mod validate;
 mod yaml;
 
@@ -148,10 +149,7 @@ pub struct Config {
     pub scrub_interval: Duration,
     /// `--auto-rejoin`: whether a member that starts with an empty data directory replaces its former membership.
     pub auto_rejoin: bool,
-    /// `--reset-when-removed`: whether a removed member moves its data aside.
-    pub resets_when_removed: bool,
-    /// `--survivor-file`: a file that may name the member which forces a new cluster.
-    pub survivor_file: Option<PathBuf>,
+    pub unattended: unattended::Unattended,
     /// `--leader-priority`: the healthy member with the highest priority leads.
     pub leader_priority: u32,
     /// `--arbiter`: the member votes, and serves no clients.
@@ -207,8 +205,6 @@ pub struct Config {
     pub archive: Option<archive::Archive>,
     /// The archive from which a first start takes its data.
     pub restore: Option<archive::Restore>,
-    /// `--require-empty-archive`: whether a cluster may begin without data only if its bucket has no backup.
-    pub requires_empty_archive: bool,
 }
 
 /// Whether the first start creates the cluster or joins it. It has no effect on later starts.

@@ -2,7 +2,8 @@
 //!
 //! The log prepares its next segment before it needs it, and a checkpoint that finds no space is repeated later. So the
 //! member notices a full disk while the log still has free space. From then on it reports that (`/readyz`, `/metrics`, its own
-//! log). Reads continue. The [reserve](crate::reserve) lets deletions go on. Once the last segment is full, all writes are refused.
+//! log). Reads continue. The [reserve](crate::reserve) lets deletions go on. Once the last segment is full, all writes are
+//! refused.
 //!
 //! A file system that copies on write, such as btrfs or ZFS, may refuse a write into reserved space. A write to the log then
 //! waits, and is repeated until there is space. Meanwhile the member refuses all writes, and cannot vote.

@@ -1,8 +1,8 @@
 //! Space that the member keeps on its disk, so that deletions can free a volume that is full.
 //!
 //! Only a checkpoint deletes the files of compacted data, and it has to write files first. So the member holds a file that has
-//! no contents, and removes it when a checkpoint finds no space. Each complete checkpoint tries to bring it back. While a majority
-//! lacks its reserve, requests that add data are refused, and all others go on.
+//! no contents, and removes it when a checkpoint finds no space. Each complete checkpoint tries to bring it back. While a
+//! majority lacks its reserve, requests that add data are refused, and all others go on.
 
 use std::io;
 

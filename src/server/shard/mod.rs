@@ -10,6 +10,7 @@ mod lease_requests;
 mod node;
 pub(super) mod shared;
 mod slices;
+mod threads;
 pub(super) mod tokens;
 mod waiter;
 
@@ -29,12 +30,13 @@ use urd_member::batches::Batches;
 use urd_member::leases::timeout_error;
 use urd_member::slow::SlowEntry;
 use urd_member::{self as member, Key, Response, ShardRequest};
-use urd_runtime::{self as runtime, Pool};
+use urd_runtime as runtime;
 use urd_store::command::BatchBuilder;
 
 use self::answers::Answers;
 use self::leader::LeaderWatch;
 use self::lease_requests::LeaseRequests;
+use self::threads::Threads;
 use self::waiter::Waiter;
 use super::log_shard::signal::Signal;
 use super::mesh::ToLog;
@@ -60,8 +62,6 @@ pub use self::shared::Shared;
 /// While a shard is at half of its limit of waiting writes, a connection with more requests in progress than this gets "too many
 /// requests", so that other connections find capacity.
 const REQUESTS_OF_A_BUSY_CONNECTION_MAX: usize = 5_000;
-/// Most threads that serve a shard's reads while those may wait for the disk.
-const READ_THREADS: usize = 8;
 /// Interval at which requests are checked for timeouts.
 const TIMEOUT_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -86,10 +86,7 @@ pub struct Shard {
     leader: LeaderWatch,
     /// Served `Range` requests that have not been added to the metrics yet.
     ranges: Cell<u64>,
-    /// The thread pool for CPU-heavy work that would block this shard's executor.
-    computing: Pool,
-    /// The thread pool for reads of the store that may wait for the disk.
-    reading: Rc<Pool>,
+    threads: Threads,
     draining: watch::Sender<bool>,
 }
 
@@ -111,8 +108,7 @@ impl Shard {
             answers: Answers::default(),
             leader: LeaderWatch::default(),
             ranges: Cell::new(0),
-            computing: Pool::in_background("urd-compute", 1, shared.cpus.clone()),
-            reading: Rc::new(Pool::new("urd-read", READ_THREADS, shared.cpus.clone())),
+            threads: Threads::new(&shared.cpus),
             draining: watch::Sender::new(false),
             shared,
         })

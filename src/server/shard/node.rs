@@ -86,7 +86,7 @@ impl Tasks for Shard {
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static {
-        let pool = if self.reads_aside() { Some(Rc::clone(&self.reading)) } else { None };
+        let pool = if self.reads_aside() { Some(Rc::clone(&self.threads.reading)) } else { None };
         async move {
             match pool {
                 Some(pool) => pool.run(read).await,
@@ -99,7 +99,7 @@ impl Tasks for Shard {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static {
-        self.computing.run(work)
+        self.threads.computing.run(work)
     }
 
     fn is_draining(&self) -> bool {

@@ -71,7 +71,7 @@ pub fn run(config: &Config) -> Result<(), RunError> {
             return Err(RunError::Survivor);
         }
         Ok(End::Stopped) => tracing::info!("stopped"),
-        Ok(End::Removed) if config.resets_when_removed => {
+        Ok(End::Removed) if config.unattended.resets_when_removed => {
             let aside = data_dir::set_member_aside(&config.data_dir)?;
             tracing::warn!(
                 ?aside,
@@ -138,7 +138,7 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
         }
         contents::prepare(config, &mut data_dir)?;
     }
-    if is_first_start && !restores && config.requires_empty_archive && !restart::ORIGIN.has_opened {
+    if is_first_start && !restores {
         restoring::require_empty_archive(config, start)?;
     }
     if let Some(identity) = damaged

@@ -21,6 +21,7 @@ use super::resolver::Resolver;
 use crate::server::admission::session::{self, Start};
 use crate::server::data_dir::io_error;
 use crate::server::error::RunError;
+use crate::server::repair::restart;
 
 /// The text that failed health probes show while `--restore-from` is at work.
 pub const STATUS: &str = "the member restores its data from an archive";
@@ -67,9 +68,13 @@ pub fn run(config: &Config, start: Start<'_>) -> Result<(), RunError> {
     stop.unless_set(PATIENCE, work)?.unwrap_or(Err(RunError::Stopped))
 }
 
-/// Fails if this first start could begin an empty cluster, although the bucket has a backup or cannot be listed.
+/// With `--require-empty-archive`, fails if this first start could begin an empty cluster, although the bucket has a backup or
+/// cannot be listed.
 pub fn require_empty_archive(config: &Config, start: Start<'_>) -> Result<(), RunError> {
     let Some(archive) = &config.archive else { return Ok(()) };
+    if !config.unattended.requires_empty_archive || restart::ORIGIN.has_opened {
+        return Ok(());
+    }
     let place = archive.place.to_string();
     let list = move || match Source::open(Path::new(&place), None) {
         Ok(source) if source.catalogue().series().is_empty() => None,

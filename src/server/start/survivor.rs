@@ -24,7 +24,7 @@ const LOOKS_WITHOUT_LEADER: u32 = 5;
 
 /// Whether the file names this member. `None` if it cannot be read.
 fn is_named(config: &Config) -> Option<bool> {
-    match fs::read_to_string(config.survivor_file.as_ref()?) {
+    match fs::read_to_string(config.unattended.survivor_file.as_ref()?) {
         Ok(text) => Some(text.trim() == config.name),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Some(false),
         Err(_) => None,
@@ -50,7 +50,7 @@ pub(super) fn spend(config: &Config) {
 
 /// Starts a thread that reads the file, and stops the member when it is due to force a new cluster.
 pub(super) fn watch(config: &Config, shared: &Arc<Shared>, stop: &Stop) -> io::Result<()> {
-    let Some(file) = &config.survivor_file else { return Ok(()) };
+    let Some(file) = &config.unattended.survivor_file else { return Ok(()) };
     if is_named(config).is_none() {
         tracing::warn!(?file, "cannot read --survivor-file");
     }

@@ -177,7 +177,7 @@ fn cells(
     }
     let mut rounds = Vec::new();
     for nth in 1..=times {
-        // A round has a thread of its own, since it may enter a network namespace.
+        // A round has its own thread, since it may enter a network namespace.
         let measured =
             thread::scope(|scope| scope.spawn(|| round::measure(setup, program, fault)).join());
         let pauses = measured.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;

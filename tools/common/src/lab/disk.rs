@@ -72,7 +72,7 @@ impl Frozen {
         let script = r#"fsfreeze --freeze "$0" || exit; trap '' PIPE; echo; read -r _; fsfreeze --unfreeze "$0""#;
         let mut shell = Command::new("sh");
         shell.args(["-c", script]).arg(mount).stdin(Stdio::piped()).stdout(Stdio::piped());
-        // In a group of its own, the shell does not get the terminal's Ctrl-C.
+        // In its own process group, the shell does not get the terminal's Ctrl-C.
         let guard = shell.process_group(0).spawn().map_err(|error| format!("sh: {error}"))?;
         let mut frozen = Frozen { guard };
         let output = frozen.guard.stdout.as_mut().expect("invariant: it is a pipe");

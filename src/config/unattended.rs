@@ -1,0 +1,51 @@
+//! The flags with which a supervisor recovers members that nobody visits, such as pods.
+
+use std::path::PathBuf;
+
+use urd_base::values;
+
+use super::failure::Failure;
+use super::settings::Settings;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unattended {
+    /// `--reset-when-removed`: whether a removed member moves its data aside.
+    pub resets_when_removed: bool,
+    /// `--survivor-file`: a file that may name the member which forces a new cluster.
+    pub survivor_file: Option<PathBuf>,
+    /// `--require-empty-archive`: whether a cluster may begin without data only if its bucket has no backup.
+    pub requires_empty_archive: bool,
+}
+
+pub(super) fn build(
+    settings: &Settings,
+    warnings: &mut Vec<String>,
+) -> Result<Unattended, Failure> {
+    Ok(Unattended {
+        resets_when_removed: resets_when_removed(settings, warnings)?,
+        survivor_file: settings.path("survivor-file"),
+        requires_empty_archive: requires_empty_archive(settings)?,
+    })
+}
+
+fn resets_when_removed(settings: &Settings, warnings: &mut Vec<String>) -> Result<bool, Failure> {
+    let rejoins = settings.read("auto-rejoin", values::boolean)?;
+    let resets = settings.read("reset-when-removed", |text| match values::boolean(text)? {
+        true if !rejoins => {
+            Err("it needs --auto-rejoin, so that the empty member begins no cluster".to_owned())
+        }
+        resets => Ok(resets),
+    })?;
+    if resets && settings.path("wal-dir").is_some() {
+        warnings.push("--reset-when-removed has no effect with --wal-dir".to_owned());
+        return Ok(false);
+    }
+    Ok(resets)
+}
+
+fn requires_empty_archive(settings: &Settings) -> Result<bool, Failure> {
+    settings.read("require-empty-archive", |text| match values::boolean(text)? {
+        true if settings.text("archive-url").is_empty() => Err("it needs --archive-url".to_owned()),
+        is_required => Ok(is_required),
+    })
+}
