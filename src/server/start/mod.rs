@@ -119,12 +119,7 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     let etcd = migration::connect(config)?;
     let metrics = listen::open(Scope::Metrics, config, &certificates, stop)?;
     let restores = is_first_start && config.restore.is_some() && !restart::ORIGIN.has_opened;
-    let reason = match (&of_etcd, &damaged) {
-        (Some(_), _) => takeover::STATUS,
-        (_, Some(_)) => session::STATUS,
-        _ if restores => restoring::STATUS,
-        _ => STARTING,
-    };
+    let reason = status(of_etcd.is_some(), damaged.is_some(), restores);
     let early_probes = EarlyProbes::start(&metrics, reason, &cpus, stop);
     let opened = OnceCell::new();
     let start =
@@ -167,6 +162,19 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
     let log =
         LogExecutor { config, raft, claim, shared, listeners, early_probes, peer_identity, stop };
     run_executors(log, manager)
+}
+
+/// The text that failed probes show during this start.
+fn status(takes_over: bool, repairs: bool, restores: bool) -> &'static str {
+    if takes_over {
+        takeover::STATUS
+    } else if repairs {
+        session::STATUS
+    } else if restores {
+        restoring::STATUS
+    } else {
+        STARTING
+    }
 }
 
 /// Returns the CPUs of the shards.

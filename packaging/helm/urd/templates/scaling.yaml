@@ -5,8 +5,8 @@ metadata:
   {{- include "urd.podMetadata" (list $top "scaling") | nindent 2 }}
 spec:
   {{- include "urd.pod" $top | nindent 2 }}
-  restartPolicy: OnFailure
-  # The Job of an earlier revision must not go on beside this one.
+  restartPolicy: Never
+  # urdctl, as the first process, ignores SIGTERM.
   terminationGracePeriodSeconds: 1
   containers:
     - name: scale
@@ -29,7 +29,7 @@ spec:
 {{- end -}}
 
 {{- if not (include "urd.isImageOld" .) }}
-{{- $pod := include "urd.scalingPod" (list . "--hold=15s") }}
+{{- $pod := include "urd.scalingPod" (list .) }}
 # This is no hook: with --wait, Helm would run one only after the new pods are ready, and they wait for it.
 # A Job cannot be changed, so each revision has another one. For Argo CD all revisions are the first, so values count, too.
 apiVersion: batch/v1
@@ -37,7 +37,9 @@ kind: Job
 metadata:
   {{- include "urd.metadata" (list . (print "-scale-" (print $pod .Values.survivor .Release.Revision | sha256sum | trunc 4))) | nindent 2 }}
 spec:
-  backoffLimit: 1000
+  # With this code, the Job of a later revision has taken over.
+  podFailurePolicy:
+    rules: [{ action: FailJob, onExitCodes: { operator: In, values: [6] } }]
   template:
     {{- $pod | nindent 4 }}
 {{- end }}

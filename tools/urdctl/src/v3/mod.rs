@@ -39,6 +39,7 @@ mod scale;
 mod scrub;
 mod session;
 mod snapshot;
+mod turn;
 mod txn;
 mod txn_text;
 mod user;

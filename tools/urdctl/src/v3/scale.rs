@@ -2,7 +2,7 @@
 //!
 //! Each step is chosen from the cluster's current members. So the command may be interrupted and repeated at any moment.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use urd_base::url::Url;
 use urd_proto::etcdserverpb as pb;
@@ -10,12 +10,14 @@ use urd_proto::etcdserverpb as pb;
 use super::client::Client;
 use super::global::Global;
 use super::methods::{MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, MEMBER_REMOVE};
+use super::turn::{self, Turn};
 use crate::failure::Failure;
-use crate::go;
 use crate::output::print;
 
 /// Pause after a step that has to wait.
 const PAUSE: Duration = Duration::from_millis(500);
+/// The exit code if a later run has taken over.
+const SUPERSEDED: u8 = 6;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -28,9 +30,6 @@ pub(crate) struct Args {
     /// Keep members whose peer URLs do not contain this text
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     among: String,
-    /// End only when the members have been right for this long, and so undo the last steps of an earlier run
-    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = go::duration)]
-    hold: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,49 +123,55 @@ enum Progress {
     Waits(Failure),
     /// The cluster has the wanted members, and so many in all.
     Done(usize),
-    /// The last step has removed the member at the endpoint. The cluster has so many members.
-    DoneAndGone(usize),
 }
 
 pub(crate) async fn run(global: &Global, args: &Args) -> Result<(), Failure> {
     args.check_list()?;
     let client = Client::new(global)?;
+    let mut turn = None;
     let mut printed = String::new();
-    let mut changed = Instant::now();
-    let members = loop {
-        match advance(&client, args).await? {
-            Progress::Done(members) if changed.elapsed() >= args.hold => break members,
-            Progress::DoneAndGone(members) => break members,
-            Progress::Done(_) => tokio::time::sleep(PAUSE).await,
-            Progress::Changed => changed = Instant::now(),
-            Progress::Waits(reason) => {
-                if reason.to_string() != printed {
-                    printed = reason.to_string();
-                    eprintln!("waiting: {printed}");
-                }
-                tokio::time::sleep(PAUSE).await;
-                changed = Instant::now();
+    loop {
+        let reason = match advance(&client, args, &mut turn).await {
+            Ok(Progress::Done(members)) => {
+                return print(format!("Members of the cluster: {members}\n"));
             }
+            Ok(Progress::Changed) => continue,
+            Ok(Progress::Waits(reason)) => reason,
+            Err(failure) if failure.is_transient() => {
+                client.disconnect();
+                failure.context("the cluster does not respond")
+            }
+            Err(failure) => return Err(failure),
+        };
+        if reason.to_string() != printed {
+            printed = reason.to_string();
+            eprintln!("waiting: {printed}");
         }
-    };
-    print(format!("Members of the cluster: {members}\n"))
+        tokio::time::sleep(PAUSE).await;
+    }
 }
 
-/// Lists the members, and tries the next step.
-async fn advance(client: &Client, args: &Args) -> Result<Progress, Failure> {
-    let list = match client.call(&MEMBER_LIST, &pb::MemberListRequest { linearizable: true }).await
-    {
-        Ok(list) => list,
-        Err(failure) if failure.is_transient() => {
-            client.disconnect();
-            return Ok(Progress::Waits(failure.context("no member responds")));
-        }
-        Err(failure) => return Err(failure),
-    };
+/// Lists the members, and tries the next step. The first call takes the turn instead.
+async fn advance(
+    client: &Client,
+    args: &Args,
+    turn: &mut Option<Turn>,
+) -> Result<Progress, Failure> {
+    let list = client.call(&MEMBER_LIST, &pb::MemberListRequest { linearizable: true }).await?;
     args.check_members(&list.members)?;
+    let Some(turn) = turn else {
+        *turn = Some(Turn::take(client).await?);
+        // An earlier run may be in the middle of a step.
+        tokio::time::sleep(PAUSE).await;
+        return Ok(Progress::Changed);
+    };
+    if turn.is_lost(client).await? {
+        return Err(Failure::with_code(SUPERSEDED, "a later `member scale` has taken over"));
+    }
     let endpoint = list.header.unwrap_or_default().member_id;
     let step = args.next_step(&list.members, endpoint);
     if step == Step::Done {
+        turn::revoke(client).await;
         return Ok(Progress::Done(list.members.len()));
     }
     match carry_out(client, &step).await {
@@ -175,9 +180,8 @@ async fn advance(client: &Client, args: &Args) -> Result<Progress, Failure> {
         Err(failure) => return Ok(Progress::Waits(failure)),
     }
     Ok(match step {
-        Step::Remove(member) if member.id == endpoint => {
-            Progress::DoneAndGone(list.members.len() - 1)
-        }
+        // That was the last step, and the endpoint responds no more.
+        Step::Remove(member) if member.id == endpoint => Progress::Done(list.members.len() - 1),
         _ => Progress::Changed,
     })
 }
@@ -241,7 +245,7 @@ mod tests {
         let foreign =
             pb::Member { peer_ur_ls: vec!["http://far:1".to_owned()], ..Default::default() };
         let members: Vec<pb::Member> = members.chars().map(member).chain([foreign]).collect();
-        match (Args { wanted, only_remove, among: ".here".to_owned(), hold: Duration::ZERO })
+        match (Args { wanted, only_remove, among: ".here".to_owned() })
             .next_step(&members, 'x'.into())
         {
             Step::Remove(member) => format!("remove {}", member.name),

@@ -11,9 +11,17 @@ start_members 012 "${FLAGS[@]}"
 eventually are_ready 0 1 2 && eventually at 0 put key value >/dev/null || wrong "no cluster: $(last_words "$T/m0.log")"
 ! scale other=http://127.0.0.1:1 && grep -q 'no current member' "$T/out" || wrong "a list without a current member is taken"
 
+# A later run ends an earlier one, which waits for a member that never starts.
+"$(dirname "$URD")/urdctl" member scale "$THREE,m3=http://127.0.0.1:1" >"$T/earlier" 2>&1 &
+earlier=$!
+pids+=("$earlier")
+eventually grep -qs 'has not started' "$T/earlier" && scale "$THREE" || wrong "the learner is not added and removed"
+wait $earlier
+[ $? = 6 ] && [ "$(at 0 member list | wc -l)" = 3 ] || wrong "the earlier run goes on: $(last_words "$T/earlier")"
+
 # While m1 is down, m2 cannot leave. m1 learns of its removal only at a later start.
 end_members KILL 1
-! timeout 3 "$(dirname "$URD")/urdctl" member scale "${THREE%,*}" 2>"$T/out" || wrong "m2 has left, and the majority with it"
+! timeout 5 "$(dirname "$URD")/urdctl" member scale "${THREE%,*}" 2>"$T/out" || wrong "m2 has left, and the majority with it"
 grep -q 'waiting: m2 cannot leave yet' "$T/out" || wrong "it does not say why it waits: $(last_words "$T/out")"
 scale "${THREE%%,*},${THREE##*,}" && scale "${THREE%%,*}" && has_voters 1 || wrong "it does not shrink: $(last_words "$T/out")"
 start_members 1 "${FLAGS[@]}"

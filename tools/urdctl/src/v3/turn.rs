@@ -1,0 +1,61 @@
+//! Lets only the newest run of `member scale` change the members. Two runs with different lists would undo each other's steps.
+//!
+//! The turn is a lease with a fixed id, so it changes no key and no revision. Each run grants it anew with a random TTL, by which
+//! it recognizes its own.
+
+use urd_base::random;
+use urd_proto::etcdserverpb as pb;
+
+use super::client::Client;
+use super::methods::{LEASE_GRANT, LEASE_REVOKE, LEASE_TIME_TO_LIVE};
+use crate::failure::Failure;
+
+const LEASE: i64 = i64::from_be_bytes(*b"urdscale");
+/// The TTL is one to two times this, in seconds. A run may wait for days.
+const TTL_MIN: i64 = 30 * 24 * 3600;
+
+pub(super) enum Turn {
+    Held {
+        ttl: i64,
+    },
+    /// The cluster grants no lease, as while its quota is used up.
+    Unchecked,
+}
+
+impl Turn {
+    /// Takes the turn from any other run.
+    ///
+    /// # Errors
+    /// Only transient ones.
+    pub(super) async fn take(client: &Client) -> Result<Self, Failure> {
+        let drawn = random::unpredictable().map_err(Failure::error)?;
+        let ttl = TTL_MIN + drawn.cast_signed().rem_euclid(TTL_MIN);
+        revoke(client).await;
+        match client.call(&LEASE_GRANT, &pb::LeaseGrantRequest { id: LEASE, ttl }).await {
+            Ok(_) => Ok(Self::Held { ttl }),
+            Err(failure)
+                if failure.is_transient() || failure.to_string().contains("already exists") =>
+            {
+                Err(failure.transient())
+            }
+            Err(failure) => {
+                eprintln!("warning: make sure that no other `member scale` runs: {failure}");
+                Ok(Self::Unchecked)
+            }
+        }
+    }
+
+    /// Whether a later run has taken the turn.
+    pub(super) async fn is_lost(&self, client: &Client) -> Result<bool, Failure> {
+        let Self::Held { ttl } = self else { return Ok(false) };
+        let lease = client
+            .call(&LEASE_TIME_TO_LIVE, &pb::LeaseTimeToLiveRequest { id: LEASE, keys: false })
+            .await?;
+        Ok(lease.granted_ttl != *ttl)
+    }
+}
+
+/// Ends the turn. An error is ignored: the lease is usually missing, and one that stays does no harm.
+pub(super) async fn revoke(client: &Client) {
+    client.call(&LEASE_REVOKE, &pb::LeaseRevokeRequest { id: LEASE }).await.ok();
+}
