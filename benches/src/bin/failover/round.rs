@@ -27,7 +27,7 @@ const STALL_INTERVAL: Duration = Duration::from_secs(1);
 const STALLS: usize = 3;
 const DISK_BYTES: u64 = 2 << 30;
 
-/// What all rounds have in common.
+/// The settings of the cluster and the clients, which are the same in each round.
 pub struct Setup<'a> {
     pub root: &'a Path,
     pub members: usize,
@@ -36,7 +36,7 @@ pub struct Setup<'a> {
     pub clientv3: Option<&'a Path>,
 }
 
-/// What the measured clients have seen.
+/// The longest pauses of a round's measured clients, and the number of their failed requests.
 pub struct Pauses {
     pub puts: Duration,
     pub gets: Duration,

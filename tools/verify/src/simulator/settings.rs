@@ -349,12 +349,14 @@ impl Settings {
                 };
             }
             Some(Canary::VoteOnSuspicion) => {
-                (self.members, self.pre_vote) = (3, true);
+                self.members = 3;
+                self.pre_vote = true;
                 self.duration = 1000 * self.tick;
                 *faults = Faults { kill: 20, suspect: 10, cut: 10, ..Faults::default() };
             }
             Some(Canary::ReadAtDeposedLeader) => {
-                (self.members, self.pre_vote) = (3, true);
+                self.members = 3;
+                self.pre_vote = true;
                 *faults = Faults { suspect: 20, isolate: 10, ..Faults::default() };
             }
             Some(Canary::ApplyTwice | Canary::SkipTailCheck) => {
