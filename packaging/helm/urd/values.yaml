@@ -63,6 +63,18 @@ auth:
   enabled: true
   # A Secret with root's first password as `password`. The chart makes a random password if this is empty.
   rootSecret: ""
+  # Another key of that Secret.
+  rootSecretKey: ""
+
+# The Service for clients. Add the names by which clients reach it from outside to tls.extraNames.
+service:
+  # ClusterIP, NodePort or LoadBalancer.
+  type: ClusterIP
+  annotations: {}
+  # The port on the nodes. Kubernetes chooses one if this is 0.
+  nodePort: 0
+  # The networks that reach the load balancer. All if empty.
+  loadBalancerSourceRanges: []
 
 storage:
   size: 10Gi
@@ -82,9 +94,14 @@ monitoring:
 extraArgs: []
 # More variables of the members, in Kubernetes' form.
 extraEnv: []
+# ConfigMaps and Secrets with more variables, as `envFrom` of a container. They do not replace the chart's variables.
+extraEnvFrom: []
 # More volumes of the members, and their mounts.
 extraVolumes: []
 extraVolumeMounts: []
+# More containers in the members' pods, in Kubernetes' form. The member's volume has the name `data`.
+initContainers: []
+sidecars: []
 # More objects. They are templates, and may be strings.
 extraObjects: []
 # For all objects and pods.
@@ -113,6 +130,8 @@ antiAffinity: required
 # Whether members are spread over zones: required, preferred or none. topologySpreadConstraints replaces it.
 zoneSpread: preferred
 nodeSelector: {}
+# As `affinity.nodeAffinity` of a pod.
+nodeAffinity: {}
 tolerations: []
 topologySpreadConstraints: []
 priorityClassName: ""

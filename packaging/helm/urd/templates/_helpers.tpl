@@ -110,6 +110,10 @@ annotations: {{ merge dict (ternary $values.podAnnotations dict $isMember | defa
 {{- .Values.auth.rootSecret | default (print (include "urd.name" .) "-root") -}}
 {{- end -}}
 
+{{- define "urd.rootSecretKey" -}}
+{{- with .Values.auth.rootSecretKey }}{{ quote . }}{{ else }}password{{ end -}}
+{{- end -}}
+
 {{/* The security and the placement of all pods. */}}
 {{- define "urd.pod" -}}
 automountServiceAccountToken: false
@@ -165,7 +169,7 @@ securityContext:
 - { name: ETCDCTL_USER, value: root }
 - name: ETCDCTL_PASSWORD
   valueFrom:
-    secretKeyRef: { name: {{ include "urd.rootSecret" . | quote }}, key: password }
+    secretKeyRef: { name: {{ include "urd.rootSecret" . | quote }}, key: {{ include "urd.rootSecretKey" . }} }
 {{- end }}
 {{- end -}}
 

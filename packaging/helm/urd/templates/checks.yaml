@@ -26,6 +26,9 @@
 {{- if and .Values.auth.rootSecret (not .Values.auth.enabled) }}
 {{- fail "auth.rootSecret needs auth.enabled=true" }}
 {{- end }}
+{{- if and .Values.auth.rootSecretKey (not .Values.auth.rootSecret) }}
+{{- fail "auth.rootSecretKey needs auth.rootSecret" }}
+{{- end }}
 {{- /* These releases ignore the variable with root's password. They may only continue a cluster that has authentication. */}}
 {{- if and .Values.auth.enabled (include "urd.isImageOld" .) }}
 {{- if not (lookup "apps/v1" "StatefulSet" .Release.Namespace $name | toJson | contains "ETCDCTL_PASSWORD") }}
@@ -95,6 +98,13 @@
 {{- fail (printf "restore is %s: write newest, a revision, a time like 2026-03-01T12:00:00Z, or the absolute path of a snapshot" $restore) }}
 {{- end }}
 
+{{- $serviceType := (.Values.service).type | default "ClusterIP" }}
+{{- if and (.Values.service).nodePort (eq $serviceType "ClusterIP") }}
+{{- fail "service.nodePort needs service.type=NodePort or LoadBalancer" }}
+{{- end }}
+{{- if and (.Values.service).loadBalancerSourceRanges (ne $serviceType "LoadBalancer") }}
+{{- fail "service.loadBalancerSourceRanges needs service.type=LoadBalancer" }}
+{{- end }}
 {{- if and (.Values.serviceAccount).name (.Values.serviceAccount).annotations }}
 {{- fail "serviceAccount.annotations has no effect with serviceAccount.name: annotate that account" }}
 {{- end }}

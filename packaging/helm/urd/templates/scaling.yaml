@@ -5,6 +5,9 @@ metadata:
   {{- include "urd.podMetadata" (list $top "scaling") | nindent 2 }}
 spec:
   {{- include "urd.pod" $top | nindent 2 }}
+  {{- with $top.Values.nodeAffinity }}
+  affinity: { nodeAffinity: {{ toJson . }} }
+  {{- end }}
   restartPolicy: Never
   # urdctl, as the first process, ignores SIGTERM.
   terminationGracePeriodSeconds: 1

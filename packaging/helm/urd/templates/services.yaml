@@ -16,9 +16,13 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "urd.metadata" (list . "-client") | nindent 2 }}
+  {{- include "urd.metadata" (list . "-client" (.Values.service).annotations) | nindent 2 }}
 spec:
+  type: {{ (.Values.service).type | default "ClusterIP" }}
+  {{- with (.Values.service).loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{ toJson . }}
+  {{- end }}
   selector:
     {{- include "urd.selector" . | nindent 4 }}
   ports:
-    - { name: client, port: 2379 }
+    - { name: client, port: 2379{{ with (.Values.service).nodePort }}, nodePort: {{ int . }}{{ end }} }

@@ -21,6 +21,9 @@ spec:
       {{- include "urd.pod" . | nindent 6 }}
       serviceAccountName: {{ include "urd.serviceAccount" . | quote }}
       affinity:
+        {{- with .Values.nodeAffinity }}
+        nodeAffinity: {{ toJson . }}
+        {{- end }}
         podAntiAffinity:
           {{- if eq .Values.antiAffinity "required" }}
           requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $apart }}]
@@ -38,6 +41,9 @@ spec:
       {{- end }}
       # A member transfers its leadership and writes a checkpoint.
       terminationGracePeriodSeconds: 60
+      {{- with .Values.initContainers }}
+      initContainers: {{ toJson . }}
+      {{- end }}
       containers:
         - name: urd
           {{- include "urd.container" . | nindent 10 }}
@@ -69,6 +75,9 @@ spec:
             - {{ quote . }}
             {{- end }}
           envFrom:
+            {{- range .Values.extraEnvFrom }}
+            - {{ toJson . }}
+            {{- end }}
             - configMapRef: { name: {{ include "urd.name" . }}-cluster }
             {{- with (.Values.backup).secret }}
             - secretRef: { name: {{ quote . }} }
@@ -125,6 +134,9 @@ spec:
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
+        {{- range .Values.sidecars }}
+        - {{ toJson . }}
+        {{- end }}
       volumes:
         - { name: cluster, configMap: { name: {{ include "urd.name" . }}-cluster } }
         {{- include "urd.clientVolumes" . | nindent 8 }}
@@ -134,7 +146,10 @@ spec:
         {{- end }}
         {{- if .Values.auth.enabled }}
         - name: root
-          secret: { secretName: {{ include "urd.rootSecret" . | quote }}, items: [{ key: password, path: password }], defaultMode: 288 }
+          secret:
+            secretName: {{ include "urd.rootSecret" . | quote }}
+            items: [{ key: {{ include "urd.rootSecretKey" . }}, path: password }]
+            defaultMode: 288
         {{- end }}
         {{- range .Values.extraVolumes }}
         - {{ toJson . }}

@@ -19,6 +19,9 @@ spec:
         spec:
           {{- include "urd.pod" . | nindent 10 }}
           serviceAccountName: {{ include "urd.serviceAccount" . | quote }}
+          {{- with .Values.nodeAffinity }}
+          affinity: { nodeAffinity: {{ toJson . }} }
+          {{- end }}
           restartPolicy: Never
           containers:
             - name: verify
@@ -30,9 +33,14 @@ spec:
                 {{- if .Values.backup.recipient }}
                 - --identity=/etc/urd/backup/identity
                 {{- end }}
-              {{- with .Values.backup.secret }}
+              {{- if or .Values.extraEnvFrom .Values.backup.secret }}
               envFrom:
+                {{- range .Values.extraEnvFrom }}
+                - {{ toJson . }}
+                {{- end }}
+                {{- with .Values.backup.secret }}
                 - secretRef: { name: {{ quote . }} }
+                {{- end }}
               {{- end }}
               env:
                 {{- include "urd.clientEnv" . | trim | nindent 16 }}

@@ -69,6 +69,9 @@ refused 'write newest' backup.bucket=s3://b/p,restore=yesterday
 refused 'needs backup.secret' backup.bucket=s3://b/p,backup.recipient=age1x
 refused 'urd-0 to urd-2' survivor=urd-3
 refused 'needs networkPolicy.enabled' 'networkPolicy.clients[0].podSelector.matchLabels.a=b'
+refused 'needs auth.rootSecret' auth.rootSecretKey=key
+refused 'needs service.type=NodePort' service.nodePort=32379
+refused 'needs service.type=LoadBalancer' 'service.type=NodePort,service.loadBalancerSourceRanges={192.0.2.0/24}'
 # renders TEXT FLAG...
 renders() { render "${@:2}" && grep -qF -- "$1" "$T/manifests" || wrong "$* renders no such text: $(cat "$T/helm.log")"; }
 renders "\"r.example/urd:1@sha256:$(printf %064d 0)\"" --set-string "global.imageRegistry=r.example,image.tag=1,image.digest=sha256:$(printf %064d 0)"
@@ -76,6 +79,37 @@ renders 'ETCD_RESTORE_TO: "12345678"' --set backup.bucket=s3://b/p --set-json re
 renders urd-extra --set-json 'extraObjects=[{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "{{ .Release.Name }}-extra"}}]'
 renders runAsNonRoot --api-versions security.openshift.io/v1
 ! grep -q 65532 "$T/manifests" || wrong 'the pods have a user id on OpenShift'
+# Values in Kubernetes' form arrive in their places.
+cat > "$T/values" << 'END'
+service: { type: LoadBalancer, nodePort: 32379, annotations: { a: b }, loadBalancerSourceRanges: [192.0.2.0/24] }
+nodeAffinity: { requiredDuringSchedulingIgnoredDuringExecution: { nodeSelectorTerms: [{ matchExpressions: [{ key: a, operator: Exists }] }] } }
+initContainers: [{ name: first, image: a }]
+sidecars: [{ name: beside, image: b }]
+extraEnvFrom: [{ configMapRef: { name: more } }]
+backup: { bucket: s3://b/p, secret: keys }
+END
+render --values "$T/values" || wrong "$(cat "$T/helm.log")"
+/usr/bin/python3 - "$T/values" "$T/manifests" << 'END' || wrong 'a value is not in its place'
+import sys, yaml
+values = yaml.safe_load(open(sys.argv[1]))
+# Of the two Services, the clients' one is the later.
+last = {one["kind"]: one for one in yaml.load_all(open(sys.argv[2]), yaml.CSafeLoader) if one}
+service = last["Service"]["spec"]
+assert values["service"] == {
+    "type": service["type"],
+    "nodePort": service["ports"][0]["nodePort"],
+    "annotations": last["Service"]["metadata"]["annotations"],
+    "loadBalancerSourceRanges": service["loadBalancerSourceRanges"],
+}
+owners = last["StatefulSet"], last["Job"], last["CronJob"]["spec"]["jobTemplate"]
+member, scaling, verification = (owner["spec"]["template"]["spec"] for owner in owners)
+assert all(pod["affinity"]["nodeAffinity"] == values["nodeAffinity"] for pod in (member, scaling, verification))
+assert member["affinity"]["podAntiAffinity"]
+assert member["initContainers"] == values["initContainers"] and member["containers"][1:] == values["sidecars"]
+for pod in member, verification:
+    sources = pod["containers"][0]["envFrom"]
+    assert sources[:1] == values["extraEnvFrom"] and sources[-1] == {"secretRef": {"name": "keys"}}
+END
 # Argo CD renders the chart at each sync, and cannot read Secrets.
 for nth in 1 2; do renders 'kind: Certificate' --set tls.certManager.enabled=true,auth.rootSecret=root && cp "$T/manifests" "$T/sync$nth"; done
 cmp -s "$T/sync1" "$T/sync2" || wrong 'the manifests differ from one sync to the next'
@@ -105,9 +139,10 @@ has_value urd-2
 # One member with the user's Secrets, and certificates of clients. The password ends with a line feed.
 secret() { printf -- '---\n{kind: Secret, metadata: {name: %s}, data: {%s}}\n' "$1" "$2"; }
 files=$(for file in ca.crt tls.crt tls.key; do printf '%s: "%s", ' $file "$(base64 -w 0 "$server/$file")"; done)
-{ secret mine "$files" && secret password "password: $(echo 'a:b c' | base64)"; } > "$T/secrets"
+{ secret mine "$files" && secret password "etcd-root-password: $(echo 'a:b c' | base64)"; } > "$T/secrets"
 for pod in urd-0 urd-1 urd-2; do lose $pod; done
-render "${quick[@]}" --set members=1,tls.serverSecret=mine,tls.peerSecret=mine,tls.clientSecret=mine,auth.rootSecret=password
+render "${quick[@]}" --set members=1,tls.serverSecret=mine,tls.peerSecret=mine,tls.clientSecret=mine \
+    --set auth.rootSecret=password,auth.rootSecretKey=etcd-root-password
 start urd-0
 ready urd-0
 runc exec --env 'ETCDCTL_PASSWORD=a:b c' "urd-0-$$" urdctl user list > /dev/null || wrong 'root has another password'
