@@ -68,7 +68,7 @@ jobs:
       - run: packaging/release --output dist --image "${IMAGE:-localhost/urd}"
       - name: Run the image with Docker's defaults
         run: |
-          image=$(docker load --input dist/*.oci.tar | sed -n 's/^Loaded image: //p')
+          image=$(docker load --input dist/*.oci.tar | sed -n 's/^Loaded image: //p' | tail -n 1)
           docker run --detach --name urd "$image"
           docker exec urd etcdctl --dial-timeout=30s --command-timeout=30s put key value
       - uses: actions/upload-artifact@v4
@@ -108,7 +108,7 @@ jobs:
           version=${GITHUB_REF_NAME#v}
           docker login --username "$REGISTRY_USER" --password-stdin "${IMAGE%%/*}" <<< "$REGISTRY_PASSWORD"
           for architecture in amd64 arm64; do
-            skopeo copy "oci-archive:dist/urd-$version-linux-$architecture.oci.tar" "docker://$IMAGE:$version-$architecture"
+            skopeo copy "oci-archive:dist/urd-$version-linux-$architecture.oci.tar:$version" "docker://$IMAGE:$version-$architecture"
           done
           docker buildx imagetools create --tag "$IMAGE:$version" "$IMAGE:$version-amd64" "$IMAGE:$version-arm64"
       - name: Publish the files

@@ -18,18 +18,23 @@ int main(int count, char **words) {
     struct addrinfo *found;
     if (count == 3 && !strcmp(words[1], "resolve")) return getaddrinfo(words[2], NULL, NULL, &found) != 0;
     if (count == 3 && !strcmp(words[1], "manual")) return setenv("D", words[2], 1) || system("mkdir -p $D && echo > $D/urd.1");
-    return puts("urd Version: " VERSION) < 0;
+    return puts(NAME " Version: " VERSION) < 0;
 }
 C
 # programs DIRECTORY VERSION CC_ARGUMENT...
 programs() {
-    mkdir "$1" && cc -g -DVERSION="\"$2\"" -o "$1/urd" program.c "${@:3}" 2> cc.log || wrong "$(cat cc.log)"
+    mkdir "$1" && cc -g -DNAME='"urd"' -DVERSION="\"$2\"" -o "$1/urd" program.c "${@:3}" 2> cc.log || wrong "$(cat cc.log)"
     for other in urdctl urdutl benchmark; do ln "$1/urd" "$1/$other"; done
 }
 programs good "$version" -static "$top/packaging/static/names.c"
 programs old 0.0.1 -static "$top/packaging/static/names.c"
 programs plain "$version" -static
 programs dynamic "$version"
+# The operator's etcd needs a library, and has no etcdutl.
+mkdir theirs script && cc -DNAME='"etcd"' -DVERSION='"3.5.21"' -o theirs/etcd program.c && cp theirs/etcd theirs/etcdctl ||
+    wrong 'there is no etcd'
+printf '#!/bin/sh\necho etcd Version: 3.5.21\n' > script/etcd && chmod +x script/etcd
+ln -s urd plain/etcd
 
 release() { "$top/packaging/release" --output out "$@" > release.log 2>&1; }
 refused() { ! release "${@:2}" && grep -q "$1" release.log || wrong "${*:2} is not refused with '$1': $(cat release.log)"; }
@@ -37,16 +42,20 @@ refused 'needs libc.so.6, with glibc 2' --programs dynamic
 refused 'NSS modules' --programs plain
 refused 'has the version 0.0.1' --programs old
 refused 'without a tag' --programs good --image example.org/urd:1
+refused 'not a directory with the binary etcd' --programs good --etcd theirs/etcd
+refused 'no shell for a script' --programs good --etcd script
+refused 'is Urd' --programs good --etcd plain
 [ ! -e out ] || wrong 'a refused release leaves files'
 
 # The host's nsswitch.conf names only a module, which a static binary must not load.
 mkdir good/etc && echo '192.0.2.1 member' > good/etc/hosts && echo 'hosts: module' > good/etc/nsswitch.conf && cp -r good/etc plain
 chroot good /urd resolve member && ! chroot plain /urd resolve member || wrong 'names.c has no effect'
 
-release --programs good --image example.org:5000/team/urd || wrong "$(cat release.log)"
+release --programs good && [ "$(ls out | wc -l)" = 6 ] && rm -r out || wrong "without --etcd there are: $(ls out; cat release.log)"
+release --programs good --image example.org:5000/team/urd --etcd theirs || wrong "$(cat release.log)"
 refused 'is not empty' --programs good
 cd out || exit 1
-sha256sum --check --quiet SHA256SUMS && [ "$(wc -l < SHA256SUMS)" = 5 ] || wrong "wrong checksums of $(ls)"
+sha256sum --check --quiet SHA256SUMS && [ "$(wc -l < SHA256SUMS)" = 7 ] || wrong "wrong checksums of $(ls)"
 
 tar -xf "$name.tar.gz" && "$name/etcd" --version > /dev/null && grep -q 'Lesser General' "$name/licences" || wrong 'the tarball is incomplete'
 ! readelf --sections "$name"/urd* | grep -q debug_info || wrong 'the binaries are not stripped'
@@ -56,10 +65,12 @@ done
 tar -xf "urd-$version.tgz" && [ ! -L urd/alerts.yaml ] && grep -qx '  repository: example.org:5000/team/urd' urd/values.yaml ||
     wrong 'the chart is incomplete'
 
-python3 - "$name.oci.tar" "example.org:5000/team/urd:$version" <<'PYTHON' || wrong 'the image is invalid'
-import gzip, hashlib, io, json, sys, tarfile
+# Checks an archive and its names, and unpacks its layer: image FILE DIRECTORY NAME...
+image() {
+    python3 - "$@" <<'PYTHON'
+import gzip, hashlib, io, json, subprocess, sys, tarfile
 
-archive = tarfile.open(sys.argv[1])
+archive, directory, names = tarfile.open(sys.argv[1]), sys.argv[2], sys.argv[3:]
 digest = lambda data: "sha256:" + hashlib.sha256(data).hexdigest()
 
 def blob(descriptor):
@@ -67,15 +78,48 @@ def blob(descriptor):
     assert (digest(data), len(data)) == (descriptor["digest"], descriptor["size"]), descriptor
     return data
 
-manifest = json.loads(blob(json.load(archive.extractfile("index.json"))["manifests"][0]))
+index = json.load(archive.extractfile("index.json"))["manifests"]
+assert [entry["annotations"]["io.containerd.image.name"] for entry in index] == names
+(manifest,) = map(json.loads, {blob(entry) for entry in index})
 config, layer = json.loads(blob(manifest["config"])), gzip.decompress(blob(manifest["layers"][0]))
 assert config["rootfs"]["diff_ids"] == [digest(layer)]
 assert [config["config"][key] for key in ["User", "WorkingDir", "Cmd"]] == ["0", "/var/lib/etcd", ["/usr/local/bin/etcd"]]
 (docker,) = json.load(archive.extractfile("manifest.json"))
-assert docker["RepoTags"] == [sys.argv[2]] and {docker["Config"], *docker["Layers"]} <= set(archive.getnames())
+assert docker["RepoTags"] == names and {docker["Config"], *docker["Layers"]} <= set(archive.getnames())
 
-files = tarfile.open(fileobj=io.BytesIO(layer))
-for name in ["etcd", "etcdctl", "etcdutl"]:
-    assert files.extractfile("./usr/local/bin/" + name).read(4) == b"\x7fELF", name
-assert {file.name: file.uid for file in files if file.uid} == {"./var/lib/urd": 65532}
+assert {file.name: file.uid for file in tarfile.open(fileobj=io.BytesIO(layer)) if file.uid} == {"./var/lib/urd": 65532}
+subprocess.run(["tar", "-x", "--one-top-level=" + directory], input=layer, check=True)
 PYTHON
+}
+# Prints for each binary of an unpacked image whether it is etcd's or Urd's: makers DIRECTORY NAME...
+makers() { for binary in "${@:2}"; do chroot "$1" "/usr/local/bin/$binary" | cut -d ' ' -f 1; done | xargs; }
+
+team=example.org:5000/team
+image "$name.oci.tar" usual "$team/urd:$version" "$team/etcd:3.7.99-urd.$version" || wrong 'the image is invalid'
+[ "$(makers usual etcd etcdctl etcdutl)" = 'urd urd urd' ] && [ ! -e usual/usr/local/bin/carried-etcd ] ||
+    wrong 'the image has the wrong binaries'
+image "$name-carrier.oci.tar" carrier "$team/urd:$version-carrier" "$team/etcd:3.7.98-urd.$version" || wrong 'the carrier is invalid'
+[ "$(makers carrier etcd carried-etcd etcdctl etcdutl urdctl)" = 'urd etcd etcd urd urd' ] || wrong 'the carrier has the wrong binaries'
+
+# The package diverts another package's etcd, in a copy of this machine's file system.
+cat > diversion <<'SH'
+mkdir -p /etcd/DEBIAN /etcd/usr/bin && echo former > /etcd/usr/bin/etcd
+printf 'Package: etcd\nVersion: 1\nArchitecture: all\nMaintainer: a\nDescription: a\n' > /etcd/DEBIAN/control
+dpkg-deb --build /etcd /etcd.deb
+rm -f /usr/bin/etcd /var/lib/dpkg/diversions && : > /var/lib/dpkg/status
+dpkg() { command dpkg --force-unsafe-io --force-depends --no-triggers "$@"; }
+dpkg --install /etcd.deb
+# The second installation is an upgrade. An upgrade of etcd must leave the link alone.
+for package in /urd-carrier_*.deb /urd-carrier_*.deb /etcd.deb; do
+    dpkg --install "$package"
+    [ "$(readlink -f /usr/bin/etcd)" = /usr/lib/urd-carrier/urd ]
+done
+/usr/lib/urd-carrier/carried-etcd | grep 'etcd Version'
+dpkg --remove urd-carrier
+grep -x former /usr/bin/etcd
+[ -z "$(dpkg-divert --list)" ]
+SH
+[[ $(dpkg-deb --field urd-carrier_*.deb Depends) = libc6*urd-tools* ]] || wrong 'urd-carrier lacks dependencies'
+mkdir upper work copy && cp diversion urd-carrier_*.deb upper
+unshare --mount sh -ec 'mount -t overlay -o lowerdir=/,upperdir=upper,workdir=work none copy
+    mount --bind /dev copy/dev && chroot copy sh -ex /diversion' > dpkg.log 2>&1 || wrong "urd-carrier: $(tail -n 5 dpkg.log)"
