@@ -51,8 +51,10 @@ refused 'is Urd' --programs good --etcd plain
 mkdir good/etc && echo '192.0.2.1 member' > good/etc/hosts && echo 'hosts: module' > good/etc/nsswitch.conf && cp -r good/etc plain
 chroot good /urd resolve member && ! chroot plain /urd resolve member || wrong 'names.c has no effect'
 
-release --programs good && [ "$(ls out | wc -l)" = 6 ] && rm -r out || wrong "without --etcd there are: $(ls out; cat release.log)"
-release --programs good --image example.org:5000/team/urd --etcd theirs || wrong "$(cat release.log)"
+release --programs good && [ "$(ls out | wc -l)" = 6 ] || wrong "without --etcd there are: $(ls out; cat release.log)"
+# An operator makes the carrier from the tarball.
+tar -xf "out/$name.tar.gz" && rm -r out
+release --programs "$name" --image example.org:5000/team/urd --etcd theirs || wrong "$(cat release.log)"
 refused 'is not empty' --programs good
 cd out || exit 1
 sha256sum --check --quiet SHA256SUMS && [ "$(wc -l < SHA256SUMS)" = 7 ] || wrong "wrong checksums of $(ls)"
