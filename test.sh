@@ -3,7 +3,7 @@
 #
 #   ./test.sh            everything, as CI runs it
 #   ./test.sh fast       formatting, lints and the tests that start no server
-#   ./test.sh kubernetes the Helm chart under a real kubelet; it needs root and micromamba
+#   ./test.sh kubernetes the Helm chart and a take-over from etcd, under a real kubelet; it needs root and micromamba
 #
 # It works as root on a bare Debian or Ubuntu with a Rust toolchain and a C compiler, or without root if all packages are
 # installed. The tests compare Urd with etcd, so they need etcd and etcdctl. A client library in the tests needs protoc.
@@ -181,6 +181,9 @@ elif [ "${1:-}" = kubernetes ]; then
     step install tools/kubernetes/install
     step build cargo build --workspace --bins --locked
     step chart tools/kubernetes/up --programs "${CARGO_TARGET_DIR:-target}/debug" tools/kubernetes/test-chart
+    step etcd install_packages etcd
+    step takeover tools/kubernetes/up --programs "${CARGO_TARGET_DIR:-target}/debug" tools/kubernetes/test-takeover \
+        "$(dirname "$(command -v etcd)")"
 else
     # The build reports it if this fails.
     cargo fetch --locked --target "$(rustc --print host-tuple)" >/dev/null 2>&1 &
