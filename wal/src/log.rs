@@ -29,7 +29,7 @@ use crate::known_end::KnownEnd;
 use crate::options::{self, Options};
 use crate::recover::{self, Scan};
 use crate::scan::SegmentScan;
-use crate::segment::{self, Origin, Prepare, Prepared, Ready, Retired};
+use crate::segment::{self, Filling, Next, Origin, Prepare, Prepared, Ready, Retired};
 use crate::writer::{Batch, Completed, Entry, Seat, Window, WriteNumber};
 
 /// An append of one entry with at most this many bytes of payload may use the log space that is reserved for hard states. So a
@@ -37,6 +37,9 @@ use crate::writer::{Batch, Completed, Entry, Seat, Window, WriteNumber};
 const KEPT_ENTRY_BYTES: usize = 64;
 /// Number of empty log segments that are prepared in advance, besides the one being written.
 const READY_MAX: usize = 1;
+/// Bytes of zeros that go to the next segment for each byte that is appended. Zeros at the disk's full speed would delay the
+/// appends, on all members at once. At this pace, the next segment is ready when half of the current one is used.
+const FILL_PACE: u32 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
@@ -89,6 +92,10 @@ impl<F> Segment<F> {
 struct Files<F> {
     /// Empty segments that are ready for writes.
     ready: VecDeque<Ready<F>>,
+    /// The next segment, while it waits for more zeros.
+    filling: Option<Filling<F>>,
+    /// Whether an append has not fitted since the current segment began.
+    is_awaited: Cell<bool>,
     /// Files of trimmed segments, kept for reuse as new segments.
     spares: Vec<SegmentId>,
     /// Trimmed segments that are yet to be recycled or removed.
@@ -104,6 +111,8 @@ impl<F> Default for Files<F> {
     fn default() -> Files<F> {
         Files {
             ready: VecDeque::new(),
+            filling: None,
+            is_awaited: Cell::new(false),
             spares: Vec::new(),
             retired: Vec::new(),
             close: Vec::new(),
@@ -229,13 +238,13 @@ impl<D: Disk> Log<D> {
     async fn make_first(&mut self) -> Result<Ready<D::File>, OpenError> {
         let bytes = options::OPENING_BYTES.min(self.options.segment_bytes);
         let header = SegmentHeader { bytes, ..self.next_header() };
-        match segment::make(&self.disk, header, None).await {
+        match segment::make(&self.disk, header).await {
             Err(error) if error.is_full() => {}
             made => return Ok(made?),
         }
         let bytes = options::segment_bytes_min(self.disk.block_bytes());
         let header = SegmentHeader { bytes, ..self.next_header() };
-        segment::make(&self.disk, header, None).await.map_err(|error| match error.is_full() {
+        segment::make(&self.disk, header).await.map_err(|error| match error.is_full() {
             true => OpenError::Full { file: error.file, bytes, source: error.source },
             false => error.into(),
         })
@@ -424,7 +433,11 @@ impl<D: Disk> Log<D> {
     /// A background job that recycles trimmed segments and creates the next one; `None` if one runs already or none is needed.
     /// Run it, and pass its result to [`prepared`](Log::prepared). Cheap: call this after every append, trim and `prepared`.
     pub fn prepare(&mut self) -> Option<Prepare<D>> {
-        let wanted = self.files.ready.len() < READY_MAX;
+        let fill_target = self.fill_target();
+        let wanted = match &self.files.filling {
+            Some(filling) => filling.filled < fill_target,
+            None => self.files.ready.len() < READY_MAX,
+        };
         let work = wanted || !self.files.retired.is_empty() || !self.files.close.is_empty();
         if self.files.preparing || self.failed.get() || !work {
             return None;
@@ -434,24 +447,43 @@ impl<D: Disk> Log<D> {
             self.files.retired.is_sorted_by_key(|retired| retired.id),
             "invariant: the oldest segment is recycled first, so that a crash leaves no gap"
         );
-        let make = wanted.then(|| self.next_header());
+        let next = match self.files.filling.take() {
+            Some(filling) => Some(Next::Filling(filling)),
+            None if wanted => Some(Next::Planned(self.next_header())),
+            None => None,
+        };
         Some(Prepare {
             disk: self.disk.clone(),
             close: std::mem::take(&mut self.files.close),
             retire: std::mem::take(&mut self.files.retired),
             spares: std::mem::take(&mut self.files.spares),
-            make,
+            next,
+            fill_target,
             segment_bytes: self.options.segment_bytes,
         })
+    }
+
+    /// The offset up to which the next segment should have zeros by now.
+    fn fill_target(&self) -> u32 {
+        let tail = self.tail();
+        let all = self.options.segment_bytes;
+        if self.files.is_awaited.get() || tail.header.bytes < all {
+            return all;
+        }
+        tail.end.saturating_mul(FILL_PACE).min(all)
     }
 
     /// Takes the result of a [`Prepare`], the job that creates and recycles segments. After an error, appends continue while the
     /// current segment has space. Retry with [`prepare`](Log::prepare) after a pause, or after entries were trimmed.
     pub fn prepared(&mut self, prepared: Prepared<D>) -> Result<(), FileError> {
-        let Prepared { ready, spares, retire, error } = prepared;
+        let Prepared { next, spares, retire, error } = prepared;
         debug_assert!(self.files.preparing, "invariant: this log has begun the work");
         self.files.preparing = false;
-        self.files.ready.extend(ready);
+        match next {
+            Some(Next::Ready(ready)) => self.files.ready.push_back(ready),
+            Some(Next::Filling(filling)) => self.files.filling = Some(filling),
+            Some(Next::Planned(_)) | None => {}
+        }
         self.files.spares.extend(spares);
         // Requeue the segments that could not be recycled at the front, since the oldest segment must be recycled first.
         self.files.retired.splice(0..0, retire);
@@ -486,6 +518,9 @@ impl<D: Disk> Log<D> {
         let files = self.segments.iter_mut().filter_map(|segment| segment.file.take());
         for file in ready.chain(files).chain(self.files.close.drain(..)) {
             segment::close(&self.disk, file).await?;
+        }
+        if let Some(filling) = self.files.filling.take() {
+            filling.discard(&self.disk).await?;
         }
         Ok(())
     }
@@ -546,17 +581,18 @@ impl<D: Disk> Log<D> {
             Use::Entries => options::reserve_bytes(tail.header.bytes, tail.header.block),
             Use::Kept => 0,
         };
-        match padded + kept <= free {
-            true => Ok(Target::Tail),
-            false if self.files.full => Err(AppendError::Full),
-            false => Err(AppendError::NotReady),
+        if padded + kept <= free {
+            return Ok(Target::Tail);
         }
+        self.files.is_awaited.set(true);
+        Err(if self.files.full { AppendError::Full } else { AppendError::NotReady })
     }
 
     /// Switches to the next segment, which must be ready.
     fn roll(&mut self) {
         let Ready { header, file } =
             self.files.ready.pop_front().expect("invariant: called only if there is one");
+        self.files.is_awaited.set(false);
         let first_write = WriteNumber(self.window.last().0 + 1);
         assert!(
             self.segments.back().is_none_or(|tail| tail.header.id < header.id),

@@ -13,8 +13,8 @@
 //!
 //! Each step is durable before the next begins:
 //!
-//! 1. `ID.fill`: zeros, in chunks, then one sync. From here on no write to the file changes its
-//!    metadata.
+//! 1. `ID.fill`: its space is reserved, then come zeros, in chunks, and one sync. From here on no write
+//!    to the file changes its metadata.
 //! 2. The header, with the new id. The file is not a segment yet, so a torn header does no harm.
 //! 3. Renamed to `ID.segment`, directory synced. Only now may a frame be written.
 //!
@@ -99,33 +99,104 @@ pub(crate) struct Ready<F> {
 
 type Step<T> = Result<T, FileError>;
 
-/// Creates the log segment that `header` describes. Reuses the file `spare` if given, or else fills a new file with zeros.
-pub(crate) async fn make<D: Disk>(
-    disk: &D,
-    header: SegmentHeader,
-    spare: Option<SegmentId>,
-) -> Step<Ready<D::File>> {
-    let name = match spare {
-        Some(spare) => spare_name(spare),
-        None => fill(disk, header).await?,
-    };
-    let segment = segment_name(header.id);
-    let begun = begin(disk, &name, &segment, header).await;
-    if begun.is_err() {
-        // Remove the unfinished segment's files, or retries with new ids would fill the disk. `Log::open` removes any that stay.
-        disk.remove(&name).await.ok();
-        disk.remove(&segment).await.ok();
-    }
-    begun
+/// A new file that has its space, and zeros up to an offset.
+pub(crate) struct Filling<F> {
+    pub(crate) header: SegmentHeader,
+    pub(crate) file: F,
+    pub(crate) filled: u32,
 }
 
-/// Turns the zero-filled or recycled file `name` into an empty log segment: writes `header`, and durably renames it to `segment`.
-async fn begin<D: Disk>(
-    disk: &D,
+/// The next segment, at the beginning of a [`Prepare`] and at its end.
+pub(crate) enum Next<F> {
+    /// Only its header is chosen.
+    Planned(SegmentHeader),
+    Filling(Filling<F>),
+    Ready(Ready<F>),
+}
+
+fn fill_name(id: SegmentId) -> String {
+    format!("{id}{FILL_SUFFIX}")
+}
+
+/// Creates the log segment that `header` describes in a new file.
+pub(crate) async fn make<D: Disk>(disk: &D, header: SegmentHeader) -> Step<Ready<D::File>> {
+    let made = async {
+        let mut filling = Filling::create(disk, header).await?;
+        filling.fill(disk, header.bytes).await?;
+        filling.finish(disk).await
+    };
+    removing_on_error(disk, header.id, &fill_name(header.id), made).await
+}
+
+/// Runs `step` of making segment `id` from the file `name`. An error removes the files, or retries with new ids would fill the
+/// disk. `Log::open` removes any that stay.
+async fn removing_on_error<T>(
+    disk: &impl Disk,
+    id: SegmentId,
     name: &str,
-    segment: &str,
-    header: SegmentHeader,
-) -> Step<Ready<D::File>> {
+    step: impl Future<Output = Step<T>>,
+) -> Step<T> {
+    let result = step.await;
+    if result.is_err() {
+        disk.remove(name).await.ok();
+        disk.remove(&segment_name(id)).await.ok();
+    }
+    result
+}
+
+impl<F: File> Filling<F> {
+    async fn create(disk: &impl Disk<File = F>, header: SegmentHeader) -> Step<Self> {
+        let name = &fill_name(header.id);
+        let file = disk.create(name).await.map_err(failed(disk, "create", name))?;
+        file.allocate(header.bytes.into()).await.map_err(failed(
+            disk,
+            "reserve space for",
+            name,
+        ))?;
+        Ok(Self { header, file, filled: 0 })
+    }
+
+    /// Writes zeros up to the offset `target` at least, or to the end of the file.
+    async fn fill(&mut self, disk: &impl Disk<File = F>, target: u32) -> Step<()> {
+        let name = fill_name(self.header.id);
+        while self.filled < target.min(self.header.bytes) {
+            let bytes = FILL_CHUNK_BYTES.min(self.header.bytes - self.filled);
+            let mut zeros = disk.buffer(bytes as usize);
+            zeros.as_mut().fill(0);
+            write_all(disk, &name, &self.file, self.filled.into(), zeros).await?;
+            self.filled += bytes;
+        }
+        Ok(())
+    }
+
+    async fn finish(self, disk: &impl Disk<File = F>) -> Step<Ready<F>> {
+        assert_eq!(self.filled, self.header.bytes, "invariant: a segment has zeros to its end");
+        let name = &fill_name(self.header.id);
+        self.file.sync().await.map_err(failed(disk, "sync", name))?;
+        self.file.close().await.map_err(failed(disk, "close", name))?;
+        begin(disk, name, self.header).await
+    }
+
+    /// Fills the file up to `target`, and makes it a segment if it is full then.
+    async fn advance(mut self, disk: &impl Disk<File = F>, target: u32) -> Step<Next<F>> {
+        self.fill(disk, target).await?;
+        if self.filled < self.header.bytes {
+            return Ok(Next::Filling(self));
+        }
+        self.finish(disk).await.map(Next::Ready)
+    }
+
+    /// Removes the file of a log that closes.
+    pub(crate) async fn discard(self, disk: &impl Disk<File = F>) -> Step<()> {
+        let name = &fill_name(self.header.id);
+        self.file.close().await.map_err(failed(disk, "close", name))?;
+        disk.remove(name).await.map_err(failed(disk, "remove", name))
+    }
+}
+
+/// Turns the zero-filled or recycled file `name` into an empty log segment: writes `header`, and durably renames it.
+async fn begin<D: Disk>(disk: &D, name: &str, header: SegmentHeader) -> Step<Ready<D::File>> {
+    let segment = &segment_name(header.id);
     let file = disk.open(name).await.map_err(failed(disk, "open", name))?;
     let mut block = disk.buffer(format::data_offset(header.block) as usize);
     let (record, rest) = block.as_mut().split_at_mut(format::SEGMENT_HEADER_BYTES);
@@ -135,34 +206,6 @@ async fn begin<D: Disk>(
     disk.rename(name, segment).await.map_err(failed(disk, "rename", name))?;
     disk.sync_directory().await.map_err(failed(disk, "sync the directory of", segment))?;
     Ok(Ready { header, file: Rc::new(file) })
-}
-
-/// Creates a file of zeros and returns its name. On failure the file is removed, so that it does
-/// not keep a full disk full.
-async fn fill<D: Disk>(disk: &D, header: SegmentHeader) -> Step<String> {
-    let name = format!("{}{FILL_SUFFIX}", header.id);
-    let filled = fill_file(disk, &name, header).await;
-    if filled.is_err() {
-        // Ignore a failed removal, to report why the file could not be filled with zeros. The next `Log::open` removes it.
-        disk.remove(&name).await.ok();
-    }
-    filled.map(|()| name)
-}
-
-async fn fill_file<D: Disk>(disk: &D, name: &str, header: SegmentHeader) -> Step<()> {
-    let file = disk.create(name).await.map_err(failed(disk, "create", name))?;
-    let filled = fill_zeros(disk, name, &file, header.bytes).await;
-    let closed = file.close().await.map_err(failed(disk, "close", name));
-    filled.and(closed)
-}
-
-async fn fill_zeros<D: Disk>(disk: &D, name: &str, file: &D::File, bytes: u32) -> Step<()> {
-    for offset in (0..bytes).step_by(FILL_CHUNK_BYTES as usize) {
-        let mut zeros = disk.buffer(FILL_CHUNK_BYTES.min(bytes - offset) as usize);
-        zeros.as_mut().fill(0);
-        write_all(disk, name, file, u64::from(offset), zeros).await?;
-    }
-    file.sync().await.map_err(failed(disk, "sync", name))
 }
 
 /// Writes the whole buffer. A short write is reported as a full disk.
@@ -232,14 +275,16 @@ pub struct Prepare<D: Disk> {
     pub(crate) retire: Vec<Retired>,
     /// Files outside the log that are kept for reuse as segments. This process created them all, with `segment_bytes` each.
     pub(crate) spares: Vec<SegmentId>,
-    pub(crate) make: Option<SegmentHeader>,
+    pub(crate) next: Option<Next<D::File>>,
+    /// The offset up to which this job fills a new file with zeros.
+    pub(crate) fill_target: u32,
     pub(crate) segment_bytes: u32,
 }
 
 /// The result of the job that recycles trimmed segments and creates the next one, for [`Log::prepared`](crate::Log::prepared).
 #[must_use = "the log waits for it"]
 pub struct Prepared<D: Disk> {
-    pub(crate) ready: Option<Ready<D::File>>,
+    pub(crate) next: Option<Next<D::File>>,
     pub(crate) spares: Vec<SegmentId>,
     /// Trimmed log segments that could not be recycled or removed because of an error.
     pub(crate) retire: Vec<Retired>,
@@ -250,24 +295,43 @@ impl<D: Disk> Prepare<D> {
     /// Recycles trimmed log segments and creates the next one. Run it on a background task queue. It fills a new file with zeros
     /// one small write at a time, so that appends to the log are not held up.
     pub async fn run(mut self) -> Prepared<D> {
-        let mut ready = None;
-        let error = self.steps(&mut ready).await.err();
-        Prepared { ready, spares: self.spares, retire: self.retire, error }
+        let error = self.steps().await.err();
+        Prepared { next: self.next, spares: self.spares, retire: self.retire, error }
     }
 
-    async fn steps(&mut self, ready: &mut Option<Ready<D::File>>) -> Step<()> {
+    async fn steps(&mut self) -> Step<()> {
         for file in self.close.drain(..) {
             close(&self.disk, file).await?;
         }
         if !self.retire.is_empty() {
             self.recycle().await?;
         }
-        if let Some(header) = self.make {
-            // Take the spare file out of `spares` first: `make` deletes the file if it fails to turn it into a segment.
-            let spare = self.spares.pop();
-            *ready = Some(make(&self.disk, header, spare).await?);
+        if let Some(next) = self.next.take() {
+            self.next = Some(self.advance(next).await?);
         }
         Ok(())
+    }
+
+    async fn advance(&mut self, next: Next<D::File>) -> Step<Next<D::File>> {
+        let disk = &self.disk;
+        let target = self.fill_target;
+        match next {
+            Next::Planned(header) => {
+                if let Some(spare) = self.spares.pop() {
+                    let name = spare_name(spare);
+                    let begun = begin(disk, &name, header);
+                    return removing_on_error(disk, header.id, &name, begun).await.map(Next::Ready);
+                }
+                let step =
+                    async { Filling::create(disk, header).await?.advance(disk, target).await };
+                removing_on_error(disk, header.id, &fill_name(header.id), step).await
+            }
+            Next::Filling(filling) => {
+                let id = filling.header.id;
+                removing_on_error(disk, id, &fill_name(id), filling.advance(disk, target)).await
+            }
+            Next::Ready(_) => Ok(next),
+        }
     }
 
     /// Keeps the files of trimmed segments for reuse as new segments, and removes the files that are not needed.

@@ -350,3 +350,32 @@ fn blocks_and_segments_may_change_between_openings() {
         log.trim_prefix(1);
     }
 }
+
+#[test]
+fn the_next_segment_is_filled_in_step_with_the_appends() {
+    let disk = MemoryDisk::new(BLOCK);
+    let options = Options { segment_bytes: 2 << 20, ..options() };
+    let (mut log, _) = block_on(Log::open(disk.clone(), options)).expect("opens");
+    let is_filling = || disk.names().iter().any(|name| name.ends_with(".fill"));
+    let append_32_kib = |log: &mut Log<MemoryDisk>| {
+        let next = log.last_index() + 1;
+        append(log, next, next + 1, 0, 32 << 10);
+        prepare(log);
+    };
+    (0..16).for_each(|_| append_32_kib(&mut log));
+    assert!(is_filling(), "a quarter of the segment is used");
+    (0..16).for_each(|_| append_32_kib(&mut log));
+    assert!(!is_filling(), "half of it is");
+
+    (0..33).for_each(|_| append_32_kib(&mut log));
+    assert!(is_filling(), "the second segment has begun");
+    let most = log.append_bytes_max() - 4096;
+    assert!(!log.has_space(most));
+    prepare(&mut log);
+    assert!(log.has_space(most), "an append that waits gets the segment at once");
+
+    (0..66).for_each(|_| append_32_kib(&mut log));
+    assert!(is_filling());
+    block_on(log.close()).expect("closes");
+    assert!(!is_filling());
+}

@@ -255,8 +255,8 @@ fn a_log_with_writes_in_flight_cannot_be_closed() {
 
 #[test]
 fn a_failed_preparation_is_reported_and_repeated() {
-    // Fails at each step: create, fill, sync, header, rename, sync of the directory.
-    for step in 0..6 {
+    // Fails at each step: create, reserve, fill, sync, header, rename, sync of the directory.
+    for step in 0..7 {
         let disk = MemoryDisk::new(BLOCK);
         let (mut log, _) = open(&disk);
         let names = disk.names();
