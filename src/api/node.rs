@@ -35,6 +35,10 @@ pub trait State: Sized + 'static {
     fn is_starting(&self) -> bool {
         false
     }
+    /// The longest time for which one of the member's shards has not run.
+    fn longest_stop(&self) -> Duration {
+        Duration::ZERO
+    }
     fn is_learner(&self) -> bool;
     /// Whether v3's authentication is enabled.
     fn is_auth_enabled(&self) -> bool;

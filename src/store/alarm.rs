@@ -4,6 +4,8 @@
 //! `NOSPACE` rejects requests that make the data grow, `CORRUPT` all that change keys or leases. Reads are always allowed, and
 //! so is the expiry of leases.
 
+use std::sync::Arc;
+
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
 use urd_engine::{Engine, Reader};
@@ -18,21 +20,21 @@ use super::encoding::header;
 use super::keys;
 use super::view::View;
 
-/// The kinds of alarm that any member has raised.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Raised {
-    no_space: bool,
-    corrupt: bool,
-}
+/// The raised alarms, cached from the table `alarm`. Probes and metrics read them, and must not wait for the disk.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Raised(Arc<[AlarmMember]>);
 
 impl Raised {
     pub(super) fn read(reader: &Reader) -> Self {
-        let is_raised = |kind| !list(reader, kind).is_empty();
-        Self { no_space: is_raised(AlarmType::Nospace), corrupt: is_raised(AlarmType::Corrupt) }
+        Self(list(reader, AlarmType::None).into())
+    }
+
+    fn has(&self, kind: AlarmType) -> bool {
+        self.0.iter().any(|alarm| alarm.alarm() == kind)
     }
 
     /// The error for `command` if a raised `NOSPACE` or `CORRUPT` alarm forbids it.
-    pub(super) fn refusal(self, command: &Command) -> Option<Rejected> {
+    pub(super) fn refusal(&self, command: &Command) -> Option<Rejected> {
         let changes = matches!(
             command,
             Command::Put(_)
@@ -45,10 +47,10 @@ impl Raised {
                 | Command::LeaseRevoke(_)
                 | Command::V2(_)
         );
-        if self.corrupt && changes {
+        if changes && self.has(AlarmType::Corrupt) {
             return Some(Rejected::Corrupt);
         }
-        (self.no_space && grows(command)).then_some(Rejected::NoSpace)
+        (self.has(AlarmType::Nospace) && grows(command)).then_some(Rejected::NoSpace)
     }
 }
 
@@ -99,6 +101,7 @@ fn list(reader: &Reader, wanted: AlarmType) -> Vec<AlarmMember> {
 impl View {
     /// The raised alarms of a kind; of all kinds for [`AlarmType::None`].
     pub fn alarms(&self, wanted: AlarmType) -> Vec<AlarmMember> {
-        list(self.snapshot(), wanted)
+        let raised = self.raised().0.iter().copied();
+        raised.filter(|alarm| wanted == AlarmType::None || wanted == alarm.alarm()).collect()
     }
 }

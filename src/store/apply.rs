@@ -145,7 +145,7 @@ impl Store {
         if self.application.is_from_etcd && matches!(command, Command::V2(_)) {
             return Ok(());
         }
-        if let Some(refusal) = self.alarms.refusal(command) {
+        if let Some(refusal) = self.state.alarms.refusal(command) {
             return Err(refusal);
         }
         if self.state.mirror.is_some() && !command.is_allowed_in_migration() {
@@ -226,7 +226,7 @@ impl Store {
             })),
             Command::Alarm(request) => {
                 let response = alarm::apply(&mut self.engine, self.state.meta.revision, request);
-                self.alarms = Raised::read(&self.engine);
+                self.state.alarms = Raised::read(&self.engine);
                 Ok(Response::Alarm(response))
             }
             Command::MemberAdd(_)

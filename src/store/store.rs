@@ -38,8 +38,6 @@ pub struct Store {
     pub(super) application: Application,
     /// The changes of leases that the last applied raft entry has made, in order.
     pub(super) lease_changes: Vec<LeaseChange>,
-    /// The kinds of alarm that are raised, cached from the table `alarm`.
-    pub(super) alarms: Raised,
     /// The logins and token invalidations of the last applied entry.
     pub(super) auth_changes: Vec<auth::Change>,
 }
@@ -63,11 +61,11 @@ impl Store {
         if meta.finished_compaction > meta.compacted {
             return Err(Fault::new("changes are removed that are not compacted"));
         }
-        let alarms = Raised::read(&engine);
         let state = State {
             meta,
             members: Arc::new(members::open(&engine)?),
             auth: Arc::new(auth::open(&engine)?),
+            alarms: Raised::read(&engine),
             v2: v2::Numbers::open(&engine)?,
             mirror: mirror::open(&engine)?.map(Arc::new),
             hold: mirror::Hold::open(&engine)?,
@@ -76,7 +74,7 @@ impl Store {
         };
         // Assume that all compacted changes may be gone: the data may come from a member or an etcd that has removed them.
         let started_compaction = meta.compacted;
-        let mut store = Self { engine, state, started_compaction, alarms, ..Self::default() };
+        let mut store = Self { engine, state, started_compaction, ..Self::default() };
         store.publish_engine();
         Ok(store)
     }

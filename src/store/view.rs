@@ -5,6 +5,7 @@ use std::sync::Arc;
 use urd_base::ids::{Index, Revision, Term};
 use urd_engine::{Export, Snapshot};
 
+use super::alarm::Raised;
 use super::auth::state::Auth;
 use super::count::RecentCounts;
 use super::members::Members;
@@ -25,12 +26,13 @@ pub(super) struct Parts {
     pub(super) compaction: Option<Compaction>,
 }
 
-/// The store's state that is kept decoded in memory: log position, revisions, members, users and migration.
+/// The store's state that is kept decoded in memory: log position, revisions, members, users, alarms and migration.
 #[derive(Clone, Debug, Default)]
 pub(super) struct State {
     pub(super) meta: Meta,
     pub(super) members: Arc<Members>,
     pub(super) auth: Arc<Auth>,
+    pub(super) alarms: Raised,
     pub(super) v2: Numbers,
     pub(super) mirror: Option<Arc<Mirror>>,
     pub(super) hold: Option<Hold>,
@@ -62,6 +64,10 @@ impl View {
 
     pub(super) fn recent_counts(&self) -> &Arc<RecentCounts> {
         &self.0.state.recent_counts
+    }
+
+    pub(super) fn raised(&self) -> &Raised {
+        &self.0.state.alarms
     }
 
     pub(super) fn v2(&self) -> &Numbers {

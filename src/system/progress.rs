@@ -40,6 +40,12 @@ impl Progress {
         u128::from(age) <= period.as_millis()
     }
 
+    /// The longest time for which a shard has not run.
+    pub fn longest_stop(&self, now: Instant) -> Duration {
+        let oldest = self.shards.iter().map(|time| time.load(Ordering::Relaxed)).min();
+        Duration::from_millis(self.milliseconds(now).saturating_sub(oldest.unwrap_or_default()))
+    }
+
     fn milliseconds(&self, time: Instant) -> u64 {
         u64::try_from(time.saturating_duration_since(self.start).as_millis()).unwrap_or(u64::MAX)
     }
@@ -60,6 +66,7 @@ mod tests {
         progress.record_shard(1, after(4));
         assert!(progress.is_steady(after(9), period));
         assert!(!progress.is_steady(after(10), period));
+        assert_eq!(progress.longest_stop(after(10)), Duration::from_secs(6));
     }
 
     #[test]

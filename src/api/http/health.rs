@@ -7,6 +7,7 @@
 //! A member without a complete copy of the etcd that it follows refuses all reads. It is alive, but neither ready nor healthy.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
@@ -17,13 +18,17 @@ use crate::api::required_auth;
 use crate::api::v3::migration;
 use crate::rpc::responses::{TEXT, text, with_type};
 
+/// A member is not ready while one of its shards has not run for this long, and not alive after the second time.
+const STOP_WHILE_READY_MAX: Duration = Duration::from_secs(2);
+const STOP_WHILE_ALIVE_MAX: Duration = Duration::from_secs(60);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
     DataCorruption,
     DiskSpace,
     LinearizableRead,
     NonLearner,
-    /// The liveness check, which passes if the shard responds. As in etcd, its name is `serializable_read`.
+    /// The liveness check, which passes if all shards run. As in etcd, its name is `serializable_read`.
     Responsive,
     SerializableRead,
 }
@@ -64,7 +69,10 @@ impl Check {
             Self::NonLearner if node.is_learner() && !roles.learner_serves_clients => {
                 Err("not supported for learner".to_owned())
             }
-            // `DiskSpace` and `NonLearner` pass unless an arm above has failed them. `Responsive` passes by being run at all.
+            Self::Responsive if node.longest_stop() > STOP_WHILE_ALIVE_MAX => unless(Some(STOPPED)),
+            Self::LinearizableRead if node.longest_stop() > STOP_WHILE_READY_MAX => {
+                unless(Some(STOPPED))
+            }
             Self::DiskSpace | Self::NonLearner | Self::Responsive => Ok(()),
             // A starting member is exempt: `/health?serializable=true` is a liveness probe in some manifests.
             Self::SerializableRead | Self::LinearizableRead
@@ -211,5 +219,6 @@ async fn find_fault<N: Log>(node: &Rc<N>, parameters: &Parameters<'_>) -> String
 
 /// The reason in a failed probe of a member that does not accept clients yet.
 pub const STARTING: &str = "the member is starting";
+const STOPPED: &str = "a shard of this member does not run: it may wait for the disk";
 /// The reason why an arbiter is not ready, and refuses the v2 API.
 pub(super) const ARBITER: &str = "an arbiter serves no clients";

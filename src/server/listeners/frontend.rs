@@ -1,13 +1,13 @@
 //! A shard with its connections.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::or;
 use urd_base::limits;
 use urd_member::ShardRequest;
-use urd_runtime::{self as runtime, TcpStream};
+use urd_runtime::{self as runtime, Task, TcpStream};
 
 use crate::api::node::State;
 use crate::metrics::Network;
@@ -24,6 +24,8 @@ pub struct Frontend {
     connections: Rc<net::Connections>,
     /// The connections' counters as they were last added to the member's metrics.
     counted: Cell<Network>,
+    /// The tasks that accept connections for this shard alone.
+    accepting: RefCell<Vec<Task<()>>>,
 }
 
 impl Frontend {
@@ -32,7 +34,12 @@ impl Frontend {
         let connections = net::Connections::new(options);
         shard.shared().metrics.serve(shard.id, &connections.statistics().methods);
         connections.set_slow_calls(Rc::clone(&shard.state().slow_calls));
-        let frontend = Rc::new(Self { shard, connections, counted: Cell::default() });
+        let frontend = Rc::new(Self {
+            shard,
+            connections,
+            counted: Cell::default(),
+            accepting: RefCell::default(),
+        });
         let counting = Rc::clone(&frontend);
         runtime::spawn_local(async move {
             loop {
@@ -54,6 +61,14 @@ impl Frontend {
                     frontend.shard.shared().placement.release(frontend.shard.id);
                 })
                 .detach();
+            }
+            ToShard::Listeners(listeners) => {
+                self.accepting.replace(net::accept_all(listeners, &self.shard, &self.connections));
+            }
+            // The member's end does not wait for probes.
+            ToShard::Drain if self.shard.shared().probe_shard() == Some(self.shard.id) => {
+                self.accepting.take();
+                self.connections.drain();
             }
             ToShard::Shed(sheds) => {
                 self.connections.set_shedding(sheds);

@@ -1,8 +1,9 @@
-//! Accepts the connections of clients and probes, and hands each to a shard.
+//! Accepts the connections of clients, and hands each to a shard.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures_lite::future::pending;
 use urd_base::limits;
@@ -27,10 +28,15 @@ pub struct Accepting {
 }
 
 impl Accepting {
-    /// Accepts the connections for metrics and probes. Those of clients wait in the backlog.
+    /// Passes the listeners for metrics and probes to their shard. The connections of clients wait in the backlog.
     pub fn start(listeners: Listeners, ports: &Rc<[Port]>, shared: &Arc<Shared>) -> Self {
+        if let Some(id) = shared.probe_shard() {
+            // The replay of the log has kept this shard's timer from running.
+            shared.progress.record_shard(0, Instant::now());
+            ports[id].post(ToShard::Listeners(listeners.metrics));
+        }
         Self {
-            tasks: RefCell::new(spawn(listeners.metrics, ports, shared)),
+            tasks: RefCell::default(),
             apart: RefCell::new(Some(spawn_apart(&listeners.clients, ports, shared))),
             clients: RefCell::new(listeners.clients),
             ports: Rc::clone(ports),

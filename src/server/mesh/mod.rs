@@ -19,7 +19,7 @@ use urd_runtime::{self as runtime, AcceptedTcpStream};
 
 use super::log_shard::signal::Signal;
 use crate::auth::SimpleToken;
-use crate::net::ListenerOptions;
+use crate::net::{Bound, ListenerOptions};
 
 /// Capacity of a channel between two shards, in messages.
 const CHANNEL_MESSAGES: usize = 256;
@@ -45,6 +45,8 @@ pub enum ToShard {
     Published,
     /// An accepted connection for the shard to serve.
     Connection(AcceptedTcpStream, ListenerOptions),
+    /// The listeners of `--listen-metrics-urls`. Their shard accepts the connections, since the log shard may wait for a page.
+    Listeners(Vec<(Bound, ListenerOptions)>),
     /// The member begins (`true`) or ceases to send its clients to other members.
     Shed(bool),
     /// Asks the shard to finish the calls in flight, and to close its connections.

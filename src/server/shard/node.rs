@@ -36,6 +36,10 @@ impl State for Shard {
         !self.shared.is_serving.load(std::sync::atomic::Ordering::Relaxed)
     }
 
+    fn longest_stop(&self) -> Duration {
+        self.shared.progress.longest_stop(Instant::now())
+    }
+
     fn state(&self) -> &ShardState {
         &self.state
     }

@@ -60,7 +60,7 @@ pub struct Shared {
     pub slow: Arc<SlowLog>,
     /// Counters for the statistics pages of the v2 API.
     pub v2_tally: Arc<Tally>,
-    /// The CPU of each shard, the log shard's first.
+    /// The CPU of each shard that serves clients, the log shard's first.
     pub cpus: Vec<usize>,
     pub placement: Placement,
     /// For each shard, whether it has watchers, and up to which revision they have read.
@@ -83,6 +83,15 @@ pub struct Shared {
     pub samples: Samples,
     /// The `HashKV` results at the revisions of the latest compactions.
     pub compaction_hashes: CompactionHashes,
+}
+
+impl Shared {
+    /// The number of the shard that serves only `--listen-metrics-urls`, if that flag is set. It reads nothing from files, so it
+    /// responds even while the other shards wait for a mapped page. It shares the last CPU.
+    pub fn probe_shard(&self) -> Option<usize> {
+        let id = self.cpus.len();
+        (id < self.watching.len()).then_some(id)
+    }
 }
 
 /// The current time, in nanoseconds of Unix time.

@@ -182,8 +182,9 @@ fn prepare_system(config: &Config) -> Result<Vec<usize>, SystemError> {
     resources::raise_limits();
     let cpus = cpus::of(config)?;
     resources::check(cpus.len())?;
-    // Count an executor for each shard, and one more that answers health probes during the start.
-    runtime::choose(config.io, cpus.len() + 1)?;
+    // Count an executor for each CPU, one that answers probes during the start, and the shard that does so afterwards.
+    let has_probe_shard = !config.listen_metrics_urls.is_empty();
+    runtime::choose(config.io, cpus.len() + 1 + usize::from(has_probe_shard))?;
     Ok(cpus)
 }
 
@@ -232,7 +233,7 @@ fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<End, RunE
     let mut log_ends = Vec::new();
     let mut threads = Vec::new();
     shared.memory.set_limit(memory_limit::of(log.config.memory_limit));
-    for id in 1..shared.cpus.len() {
+    for id in (1..shared.cpus.len()).chain(shared.probe_shard()) {
         let (log_end, shard_end) = mesh::link();
         log_ends.push(log_end);
         let (options, own) = (options::net(&log.config, &shared), Arc::clone(&shared));
@@ -267,7 +268,8 @@ fn spawn_shard<T: Future<Output = ()> + 'static>(
     stop: &Stop,
     body: impl FnOnce() -> T + Send + 'static,
 ) -> Result<JoinHandle<()>, SystemError> {
-    let (cpu, shared) = (*shared.cpus.get(id).ok_or_else(cpus::none)?, Arc::clone(shared));
+    let cpu = *shared.cpus.get(id).or(shared.cpus.last()).ok_or_else(cpus::none)?;
+    let shared = Arc::clone(shared);
     spawn(name, cpu, stop, move || shared.progress.record_shard(id, Instant::now()), body)
 }
 

@@ -42,7 +42,8 @@ pub fn shared(
     cpus: &[usize],
     etcd: Option<Client>,
 ) -> Result<Shared, RunError> {
-    let metrics = Metrics::new(cpus.len(), config.features());
+    let shards = cpus.len() + usize::from(!config.listen_metrics_urls.is_empty());
+    let metrics = Metrics::new(shards, config.features());
     Ok(Shared {
         memory: Arc::default(),
         observers: Observers::start(config, &metrics, cpus)?,
@@ -76,7 +77,7 @@ pub fn shared(
         },
         start: random::unpredictable().map_err(RunError::Random)?,
         compaction_hashes: CompactionHashes::default(),
-        busiest: config.monitoring.console.then(|| Arc::new(Busiest::new(cpus.len()))),
+        busiest: config.monitoring.console.then(|| Arc::new(Busiest::new(shards))),
         member_reports: MemberReports::default(),
         samples: Samples::default(),
         started: unix_nanoseconds(),
@@ -93,12 +94,12 @@ pub fn shared(
         v2_tally: Arc::default(),
         cpus: cpus.to_vec(),
         placement: Placement::new(cpus.len()),
-        watching: cpus.iter().map(|_| Watching::default()).collect(),
+        watching: (0..shards).map(|_| Watching::default()).collect(),
         bytes_in_use: AtomicU64::new(0),
         refuses_growth: AtomicBool::new(false),
         reads_aside: AtomicBool::new(false),
         defragment: Arc::default(),
-        progress: Progress::new(cpus.len()),
+        progress: Progress::new(shards),
     })
 }
 

@@ -1,6 +1,6 @@
 #!/bin/bash
 # A follower's device completes neither reads nor writes, and its data are not in memory. Requests that need them wait, but no shard
-# does: probes, metrics and renewals are served.
+# does: probes, metrics and renewals are served. If reads come before the member knows of the stall, its metrics port is still served.
 [ -n "${OWN_MOUNTS:-}" ] || OWN_MOUNTS=1 exec unshare --mount bash "$0"
 . "$(dirname "$0")/preamble.sh"
 [ -w /dev/loop-control ] && [ -w /dev/fuse ] && command -v bindfs >/dev/null || untried "it needs loop devices, FUSE and bindfs"
@@ -25,7 +25,8 @@ eventually histories >/dev/null || wrong "no checkpoint"
 end_members TERM 0
 start_members 0 --shards 2
 eventually are_ready 0 && eventually elect 1 || wrong "no restart: $(last_words "$T/m0.log")"
-for file in $(histories); do dd if="$file" iflag=nocache count=0 status=none; done
+evict() { for file in $(histories); do dd if="$file" iflag=nocache count=0 status=none; done; }
+evict
 
 kill -STOP $device
 at 0 put other value >/dev/null || wrong "a follower with a stalled device takes no put"
@@ -55,4 +56,22 @@ at 0 lease keep-alive --once "$lease" >/dev/null || wrong "it renews no lease"
 kill -0 "${waiting[0]}" || wrong "the data were in memory"
 kill -CONT $device
 for n in 0 1 2 3 4 5; do wait "${waiting[n]}" || wrong "a get fails after the stall: $(last_words "$T/out$n")"; done
+
+end_members TERM 0
+start_members 0 --shards 1
+eventually are_ready 0 && eventually elect 1 || wrong "no second restart: $(last_words "$T/m0.log")"
+evict
+kill -STOP $device
+waiting=()
+waits get key30 --consistency s
+is_stopped() { curl -sm 3 "http://127.0.0.1:$((C + 2))/readyz" | grep -q 'does not run\|cannot keep up'; }
+# A late write to the log may have revealed the stall first. Then no shard waits, and the member stays ready.
+sleep 3
+is_stopped || are_ready 0 || wrong "/readyz does not respond while a shard waits"
+for path in livez 'health?serializable=true' metrics; do
+    curl -fsm 5 "http://127.0.0.1:$((C + 2))/$path" >/dev/null || wrong "/$path does not respond while a shard waits"
+done
+kill -0 "${waiting[0]}" || wrong "the data were in memory again"
+kill -CONT $device
+wait "${waiting[0]}" || wrong "a get fails after the second stall: $(last_words "$T/out0")"
 right
