@@ -23,6 +23,8 @@ use super::store::Store;
 use super::value::Form;
 use super::{auth, keys, v2};
 
+const OUT_OF_ORDER: &str = "not after the change before it";
+
 #[derive(Clone, Copy, Debug)]
 pub struct Change<'a> {
     /// The imported change's main revision and sub-revision, as in etcd's MVCC keys.
@@ -118,39 +120,126 @@ impl Contents {
         self,
         position: &Position,
         changes: impl Fn() -> I,
-        mut engine: Engine,
+        engine: Engine,
         mut relieve: impl FnMut(&mut Engine) -> Result<(), E>,
     ) -> Result<Store, Refused<E>> {
-        let orphans = self.check(changes())?;
-        let (mut head, mut compressed, mut attached) = (Vec::new(), Vec::new(), Vec::new());
+        let mut loader = Loader::new(engine, self.check(changes())?);
         for change in changes() {
-            let change = change.map_err(Refused::Other)?;
-            let (key, revision) = (change.key, change.revision);
-            let at = change_id(&change).map_err(|reason| Refused::Change { revision, reason })?;
-            let put = change.put.map(|put| {
-                let lease = if orphans.get(key) == Some(&at) { 0 } else { put.lease };
-                Record { lease, value: for_record(put.value, &mut compressed), ..put }
-            });
-            let (place, previous) = engine.place(key);
-            let previous = previous.and_then(|entry| Live::of_entry(&engine, entry));
-            let leases = [previous.map(|it| it.record), put].map(|it| it.map_or(0, |it| it.lease));
-            append(&mut engine, (place, at), key, put.as_ref(), &mut head);
-            for (lease, is_new) in leases.into_iter().zip([false, true]) {
-                if leases[0] != leases[1] && lease != 0 && self.leases.contains(&lease) {
-                    keys::attached(&mut attached, LeaseId(lease), key);
-                    if is_new {
-                        engine.insert(&attached, &[]);
-                    } else {
-                        engine.remove(&attached);
-                    }
-                }
-            }
-            if put.is_some_and(|put| put.value.form() != Form::Plain) {
-                engine.insert(keys::COMPRESSED_KEY, &[]);
-            }
-            relieve(&mut engine).map_err(Refused::Other)?;
+            loader.add(&change.map_err(Refused::Other)?)?;
+            relieve(loader.engine()).map_err(Refused::Other)?;
         }
-        self.records.iter().for_each(|(key, record)| engine.insert(key, record));
+        loader.finish(&self, position).map_err(Refused::Store)
+    }
+
+    /// Checks that the imported changes are valid and ascend by revision, and finds the orphans among them.
+    fn check<'a, E>(
+        &self,
+        changes: impl Iterator<Item = Result<Change<'a>, E>>,
+    ) -> Result<Orphans, Refused<E>> {
+        let (mut orphans, mut last) = (BTreeMap::new(), None);
+        for change in changes {
+            let change = change.map_err(Refused::Other)?;
+            let refused = |reason| Refused::Change { revision: change.revision, reason };
+            let at = change_id(&change).map_err(refused)?;
+            if last.replace(at) >= Some(at) {
+                return Err(refused(OUT_OF_ORDER));
+            }
+            match change.put.is_some_and(|put| put.lease != 0 && !self.leases.contains(&put.lease))
+            {
+                true => orphans.insert(change.key, at),
+                false => orphans.remove(change.key),
+            };
+        }
+        Ok(Orphans(orphans.into_values().collect()))
+    }
+}
+
+/// The newest changes of live keys that name a missing lease. As in etcd, such a key is kept without a lease.
+#[derive(Clone, Debug, Default)]
+pub struct Orphans(BTreeSet<ChangeId>);
+
+/// A store that is being built from changes, which arrive in the order of revisions.
+#[derive(Debug)]
+pub struct Loader {
+    engine: Engine,
+    orphans: Orphans,
+    last: Option<ChangeId>,
+    head: Vec<u8>,
+    compressed: Vec<u8>,
+    attached: Vec<u8>,
+}
+
+impl Loader {
+    /// Begins in an empty engine.
+    pub fn new(engine: Engine, orphans: Orphans) -> Self {
+        Self {
+            engine,
+            orphans,
+            last: None,
+            head: Vec::new(),
+            compressed: Vec::new(),
+            attached: Vec::new(),
+        }
+    }
+
+    /// The engine, so that the caller can run its jobs between two changes.
+    pub fn engine(&mut self) -> &mut Engine {
+        &mut self.engine
+    }
+
+    pub fn orphans(&self) -> &Orphans {
+        &self.orphans
+    }
+
+    pub fn add<E>(&mut self, change: &Change<'_>) -> Result<(), Refused<E>> {
+        let refused = |reason| Refused::Change { revision: change.revision, reason };
+        let at = change_id(change).map_err(refused)?;
+        if self.last.replace(at) >= Some(at) {
+            return Err(refused(OUT_OF_ORDER));
+        }
+        let Self { engine, orphans, head, compressed, attached, .. } = self;
+        let put = change.put.map(|put| {
+            let lease = if orphans.0.contains(&at) { 0 } else { put.lease };
+            Record { lease, value: for_record(put.value, compressed), ..put }
+        });
+        let (place, previous) = engine.place(change.key);
+        let previous = previous.and_then(|entry| Live::of_entry(engine, entry));
+        let former_lease = previous.map_or(0, |it| it.record.lease);
+        let lease = put.map_or(0, |it| it.lease);
+        append(engine, (place, at), change.key, put.as_ref(), head);
+        if former_lease != lease && former_lease != 0 {
+            keys::attached(attached, LeaseId(former_lease), change.key);
+            engine.remove(attached);
+        }
+        if former_lease != lease && lease != 0 {
+            keys::attached(attached, LeaseId(lease), change.key);
+            engine.insert(attached, &[]);
+        }
+        if put.is_some_and(|put| put.value.form() != Form::Plain) {
+            engine.insert(keys::COMPRESSED_KEY, &[]);
+        }
+        Ok(())
+    }
+
+    /// Looks for keys with a lease that `contents` lack. If there are any, returns the orphans for a new loader.
+    pub fn find_orphans(&self, contents: &Contents) -> Option<Orphans> {
+        let mut orphans = self.orphans.clone();
+        let mut first = Vec::new();
+        keys::attached(&mut first, LeaseId(i64::MIN), &[]);
+        let attached = self.engine.cursor_in(&first, keys::attached_end(LeaseId(i64::MAX)));
+        for (lease, key) in attached.map_while(|(record, _)| keys::attached_key(record)) {
+            if !contents.leases.contains(&lease.0) {
+                let (_, newest) = self.engine.place(key);
+                orphans.0.insert(newest.expect("invariant: an attached key is live").id.into());
+            }
+        }
+        (orphans.0.len() > self.orphans.0.len()).then_some(orphans)
+    }
+
+    /// Adds the smaller tables. `contents` must have the lease of each live key that is no known orphan.
+    pub fn finish(self, contents: &Contents, position: &Position) -> Result<Store, Fault> {
+        let mut engine = self.engine;
+        contents.records.iter().for_each(|(key, record)| engine.insert(key, record));
         let meta = Meta {
             applied: position.index,
             term: position.term,
@@ -159,32 +248,8 @@ impl Contents {
             ..Meta::default()
         };
         engine.insert(keys::META_KEY, &meta.encode());
-        relieve(&mut engine).map_err(Refused::Other)?;
         engine.publish();
-        Store::open(engine).map_err(Refused::Store)
-    }
-
-    /// Checks that the imported changes are valid and ascend by revision. Returns each live key that names a missing lease, with
-    /// the id of its newest change. As in etcd, such a key is kept without a lease.
-    fn check<'a, E>(
-        &self,
-        changes: impl Iterator<Item = Result<Change<'a>, E>>,
-    ) -> Result<BTreeMap<&'a [u8], ChangeId>, Refused<E>> {
-        let (mut orphans, mut last) = (BTreeMap::new(), None);
-        for change in changes {
-            let change = change.map_err(Refused::Other)?;
-            let refused = |reason| Refused::Change { revision: change.revision, reason };
-            let at = change_id(&change).map_err(refused)?;
-            if last.replace(at) >= Some(at) {
-                return Err(refused("not after the change before it"));
-            }
-            match change.put.is_some_and(|put| put.lease != 0 && !self.leases.contains(&put.lease))
-            {
-                true => orphans.insert(change.key, at),
-                false => orphans.remove(change.key),
-            };
-        }
-        Ok(orphans)
+        Store::open(engine)
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! - [`bolt`]: the pages of a bbolt database. etcd 3 keeps its data in one (`member/snap/db`), and a snapshot is a copy of it.
 //! - [`buckets`]: the database's buckets, with the keys and values in them.
+//! - [`conversion`]: builds a store from the database of a running etcd.
 //! - [`export`]: Urd's own data as a snapshot file.
 //! - [`history`]: the origin and the timeline in such a file.
 //! - [`import`]: a stopped member's data: its database, [log](wal), [`.snap`](snap) file and [v2 keys](v2).
@@ -24,6 +25,7 @@ use urd_wal::disk::read_only::ReadOnlyDisk;
 
 pub mod bolt;
 pub mod buckets;
+pub mod conversion;
 pub mod export;
 pub mod history;
 pub mod import;

@@ -63,7 +63,7 @@ impl From<Refused<Error>> for Error {
 }
 
 /// Reads the database's leases, alarms, users, roles and v2 keys.
-fn contents(database: &Database) -> Result<Contents, Error> {
+pub fn contents(database: &Database) -> Result<Contents, Error> {
     let mut contents = Contents::default();
     each(database, buckets::LEASE, |_, value| {
         let Lease { id, ttl, remaining_ttl } = decode(value)?;
@@ -146,15 +146,8 @@ pub fn position(database: &Database, bump: u64) -> Result<Position, Error> {
             .map(Some),
         None => Ok(None),
     };
-    let compaction = |key: &[u8]| match database.get(buckets::META, key)? {
-        Some(value) => ChangeKey::decode(value)
-            .filter(|at| at.main.cast_unsigned() <= RECEIVED_NUMBER_MAX)
-            .ok_or_else(|| refused(buckets::META, key, "not a revision in range"))
-            .map(|at| Some(Revision(at.main))),
-        None => Ok(None),
-    };
-    let finished_compaction = compaction(meta::FINISHED_COMPACTION)?;
-    let mut compacted = compaction(meta::SCHEDULED_COMPACTION)?.max(finished_compaction);
+    let finished_compaction = compaction(database, meta::FINISHED_COMPACTION)?;
+    let mut compacted = compaction(database, meta::SCHEDULED_COMPACTION)?.max(finished_compaction);
     // The revision is at least the compacted one: the newest changes may be deletions that the compaction has removed.
     let mut revision = newest(database)?.max(Revision(1)).max(compacted.unwrap_or(Revision(1)));
     let (index, term) = (number(meta::CONSISTENT_INDEX)?, number(meta::TERM)?);
@@ -170,6 +163,24 @@ pub fn position(database: &Database, bump: u64) -> Result<Position, Error> {
         revision,
         compacted,
     })
+}
+
+/// The revision of the compaction that the bucket `meta` has under `key`, if any.
+pub(super) fn compaction(database: &Database, key: &[u8]) -> Result<Option<Revision>, Error> {
+    let Some(value) = database.get(buckets::META, key)? else { return Ok(None) };
+    let at = ChangeKey::decode(value).filter(|at| at.main.cast_unsigned() <= RECEIVED_NUMBER_MAX);
+    let at = at.ok_or_else(|| refused(buckets::META, key, "not a revision in range"))?;
+    Ok(Some(Revision(at.main)))
+}
+
+/// The members in a database.
+pub fn members(database: &Database) -> Result<Vec<buckets::Member>, Error> {
+    let Some(bucket) = database.bucket(buckets::MEMBERS.as_bytes())? else { return Ok(Vec::new()) };
+    let members = bucket.entries().map(|entry| {
+        let (key, value) = entry?;
+        serde_json::from_slice(value).map_err(|error| refused(buckets::MEMBERS, key, error))
+    });
+    members.collect()
 }
 
 /// The highest revision in the database's bucket `key`, or 0 if that is empty or missing.

@@ -8,7 +8,7 @@ use urd_engine::Engine;
 use super::generator::Generator;
 use super::{Feed, put};
 use crate::command::Command;
-use crate::load::{Change, Contents, Position, Refused};
+use crate::load::{Change, Contents, Loader, Orphans, Position, Refused};
 use crate::{Record, Store, Value, View, for_each_version, keys};
 
 #[derive(Debug, PartialEq)]
@@ -153,4 +153,25 @@ fn invalid_changes_are_refused() {
             other => panic!("{expected}: {:?}", other.map(drop)),
         }
     }
+}
+
+#[test]
+fn a_loader_finds_the_keys_whose_lease_is_gone() {
+    let mut feed = Feed::new();
+    super::ok(feed.apply(&Command::Put(put("key", "value"))));
+    let view = feed.view();
+    let mut changes = Changes::of(&view);
+    changes.0[0].put.as_mut().expect("a put").2 = 5;
+    let load = |orphans| {
+        let mut loader = Loader::new(Engine::new(), orphans);
+        for change in changes.iter() {
+            loader.add::<String>(&change.expect("in memory")).expect("a sound change");
+        }
+        loader
+    };
+    let contents = Contents::default();
+    let orphans = load(Orphans::default()).find_orphans(&contents).expect("one key");
+    let loader = load(orphans);
+    assert!(loader.find_orphans(&contents).is_none());
+    assert_eq!(loader.finish(&contents, &position(&view)).expect("a store").check(), []);
 }

@@ -38,6 +38,14 @@ impl Mapped {
         }
         Ok(Mapped(Some(map)))
     }
+
+    /// Maps a whole file of another program, without locking or reading it. An unreadable sector raises SIGBUS when it is used.
+    pub fn lazily(file: &File) -> io::Result<Mapped> {
+        match usize::try_from(file.metadata()?.len()).map_err(io::Error::other)? {
+            0 => Ok(Mapped(None)),
+            length => Ok(Mapped(Some(map(file, 0, length)?))),
+        }
+    }
 }
 
 #[allow(unsafe_code)]
@@ -46,8 +54,9 @@ fn map(file: &File, offset: u64, length: usize) -> io::Result<Mmap> {
     // alive. Segments are never truncated while they have their name, and the server locks the
     // directory to one process. The log maps only bytes whose writes have completed, in calls that
     // return before any other code of this thread runs; recovery maps before any write starts.
-    // Another process that writes to the file regardless can make a checksum fail; the bytes are
-    // only ever read as `u8`, which has no invalid values.
+    // Another process that writes to the file regardless can make a checksum fail, and the reader of
+    // a running etcd's database discards what it has read then. The bytes are only ever read as `u8`,
+    // which has no invalid values, and each position is checked against the mapping's length.
     unsafe { MmapOptions::new().offset(offset).len(length).map(file) }
 }
 

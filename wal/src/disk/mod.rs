@@ -22,6 +22,8 @@ pub mod read_only;
 pub mod real;
 mod uring;
 
+pub use self::map::Mapped;
+
 use std::fs;
 use std::future::Future;
 use std::io;

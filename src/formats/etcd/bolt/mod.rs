@@ -20,6 +20,7 @@
 
 use super::Error;
 
+pub mod live;
 pub mod read;
 pub mod write;
 

@@ -11,6 +11,7 @@ use std::path::Path;
 use bytes::Bytes;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
+use urd_wal::disk::Mapped;
 
 use super::{
     BUCKET_BYTES, ELEMENT_BYTES, Error, FLAG_BUCKET, KIND_BRANCH, KIND_LEAF, KIND_META, MAGIC,
@@ -33,6 +34,19 @@ pub struct Database {
 impl Database {
     /// Maps the database at `path`. Bytes after its last page are allowed: a snapshot has its hash there.
     pub fn open(path: &Path) -> Result<Self, Error> {
+        let file = Self::lock(path)?;
+        let bytes = map(path).map_err(|error| error.source)?;
+        Ok(Self { _lock: Some(file), ..Self::from_bytes(bytes)? })
+    }
+
+    /// Opens a database of which few pages are needed. [`Database::open`] reads all, to report an unreadable one as an error.
+    pub fn open_lazily(path: &Path) -> Result<Self, Error> {
+        let file = Self::lock(path)?;
+        let bytes = Bytes::from_owner(Mapped::lazily(&file)?);
+        Ok(Self { _lock: Some(file), ..Self::from_bytes(bytes)? })
+    }
+
+    fn lock(path: &Path) -> Result<File, Error> {
         let file = File::open(path)?;
         if !file.metadata()?.is_file() {
             return Err(Error::NotEtcd("not a regular file".to_owned()));
@@ -41,8 +55,7 @@ impl Database {
         if flock(&file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK) {
             return Err(Error::InUse);
         }
-        let bytes = map(path).map_err(|error| error.source)?;
-        Ok(Self { _lock: Some(file), ..Self::from_bytes(bytes)? })
+        Ok(file)
     }
 
     pub fn from_bytes(bytes: impl Into<Bytes>) -> Result<Self, Error> {
@@ -58,6 +71,10 @@ impl Database {
     /// All bytes of the file, with anything after the last page.
     pub fn file_bytes(&self) -> &[u8] {
         &self.bytes
+    }
+
+    pub(super) fn page_bytes(&self) -> usize {
+        self.meta.page_bytes
     }
 
     /// Size of all pages of the database, used or free. The file may be longer.

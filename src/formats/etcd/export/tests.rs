@@ -1,9 +1,11 @@
 //! Snapshots of small stores, read back and compared with the store.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::FileExt;
 
 use urd_base::history::{History, Origin, Timeline};
 use urd_base::ids::{Index, Term};
+use urd_engine::Wanted;
 use urd_proto::authpb;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
@@ -11,9 +13,12 @@ use urd_proto::etcdserverpb::{
 };
 use urd_store::Store;
 use urd_store::command::{Batch, BatchBuilder, Command};
+use urd_store::load::Orphans;
 
 use super::*;
+use crate::etcd::bolt::live;
 use crate::etcd::bolt::read::Database;
+use crate::etcd::conversion::{Conversion, Failure};
 use crate::etcd::{restore, snapshot};
 
 struct Feed {
@@ -265,4 +270,77 @@ fn a_restore_branches_where_the_snapshot_was_taken() {
     let expected = first.branch(Timeline::PENDING, Index(2), Revision(3));
     assert_eq!(store.members().history(), Some(&expected));
     assert_eq!(restored(&mut store, 0).members().history(), Some(&expected), "it has never run");
+}
+
+/// Adds the next piece of the store's database to `conversion`. Returns false if the conversion had to begin again.
+fn convert_piece(conversion: &mut Conversion, view: &View, bytes: usize) -> bool {
+    let piece = conversion.read(&database(view), bytes).expect("a sound database");
+    match conversion.add(&piece) {
+        Ok(()) => true,
+        Err(Failure::Outdated(orphans)) => {
+            *conversion = Conversion::new(orphans);
+            false
+        }
+        Err(Failure::Invalid(error)) => panic!("{error}"),
+    }
+}
+
+#[test]
+fn a_conversion_beside_writes_and_compactions_has_the_keys_of_the_last_database() {
+    let mut restarts = 0;
+    let mut finished = 0;
+    for seed in 0..60 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut feed = Feed::new();
+        let mut conversion = Conversion::new(Orphans::default());
+        feed.apply(&Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 }));
+        for _ in 0..80 {
+            let key = [random.u8(b'a'..b'g')];
+            let view = feed.store.publish();
+            match random.u8(..20) {
+                0..9 => feed.put(&key, b"value", 7 * random.i64(0..2)),
+                9..13 => feed.delete(&key),
+                13 if view.revision() > view.compacted().max(Revision(1)) => {
+                    feed.compact(random.i64(view.compacted().0.max(1) + 1..=view.revision().0));
+                    feed.store.publish();
+                    while !feed.store.run_compaction() {}
+                }
+                _ => {
+                    restarts +=
+                        u32::from(!convert_piece(&mut conversion, &view, random.usize(..300)));
+                    let wanted =
+                        Wanted { compacted: conversion.compactable(), ..Wanted::default() };
+                    if let Some(job) = conversion.engine().next_job(wanted) {
+                        conversion.engine().finish(job.compact()).expect("sound data");
+                    }
+                }
+            }
+        }
+        let view = feed.store.publish();
+        let Ok(store) = conversion.finish(&database(&view)) else { continue };
+        finished += 1;
+        assert_eq!(store.check(), [], "seed {seed}");
+        assert_eq!(store.view().hash_kv(0), view.hash_kv(0), "seed {seed}");
+        assert_eq!(store.view().live_keys(), view.live_keys(), "seed {seed}");
+    }
+    assert!(restarts > 10 && finished > 30, "{restarts} restarts, {finished} finished");
+}
+
+#[test]
+fn a_read_of_a_running_etcd_counts_only_if_no_transaction_has_ended_meanwhile() {
+    let mut feed = Feed::new();
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let mut commit = || {
+        (0..100).for_each(|_| feed.put(b"key", &[1; 100], 0));
+        let bytes = export(feed.store.publish(), usize::MAX);
+        file.as_file().write_all_at(&bytes, 0).expect("written");
+    };
+    commit();
+    let revision = |database: &Database| restore::position(database, 0).map(|it| it.revision);
+    assert_eq!(live::read(file.path(), revision).expect("sound"), Some(Revision(101)));
+    let overtaken = live::read(file.path(), |database| {
+        commit();
+        revision(database)
+    });
+    assert_eq!(overtaken.expect("errors of such a read do not count"), None);
 }

@@ -162,7 +162,7 @@ impl Decoder {
 }
 
 /// Converts a member of etcd's database to one of Urd's store.
-pub(super) fn record(member: &buckets::Member) -> Member {
+pub fn record(member: &buckets::Member) -> Member {
     let buckets::Member { id, peer_urls, is_learner, name, client_urls } = member.clone();
     Member {
         id,

@@ -21,6 +21,7 @@ mod replay;
 pub(crate) mod request;
 pub(crate) mod source;
 
+pub use effect::record;
 pub use error::Error;
 pub use replay::{Continuation, Replay, Report};
 pub use source::Source;

@@ -10,12 +10,12 @@ use urd_store::Store;
 use super::effect::LearnerLimit;
 use super::error::Error;
 use super::replay::{Continuation, Replay, Report, Resumption};
-use crate::etcd::Unreadable;
 use crate::etcd::bolt::read::{Bucket, Database};
 use crate::etcd::buckets::{self, Member, cluster, meta};
 use crate::etcd::snap::{self, Snapshot};
 use crate::etcd::wal::message::{HardState, Position};
 use crate::etcd::wal::{self, Log};
+use crate::etcd::{self, Unreadable, restore};
 
 /// The first version of etcd without the v2 API. From then on, a log that lacks its first entries needs no `.snap` file.
 const FIRST_WITHOUT_V2: (u64, u64) = (3, 6);
@@ -37,11 +37,24 @@ impl Source {
     /// Opens the data directory `from` of a stopped member, or the folder `member` in it. `wal_dir`: the log's directory, if it
     /// is elsewhere.
     pub fn open(from: &Path, wal_dir: Option<&Path>) -> Result<Self, Error> {
+        Self::open_with(from, wal_dir, Database::open)
+    }
+
+    /// Opens the files for a caller that needs few of the database's keys.
+    pub fn open_lazily(from: &Path, wal_dir: Option<&Path>) -> Result<Self, Error> {
+        Self::open_with(from, wal_dir, Database::open_lazily)
+    }
+
+    fn open_with(
+        from: &Path,
+        wal_dir: Option<&Path>,
+        open: fn(&Path) -> Result<Database, etcd::Error>,
+    ) -> Result<Self, Error> {
         let member = member_folder(from)?;
         let folder = member.join("snap");
         let path = folder.join("db");
         // Open etcd's database before its log, because the database's file lock shows whether etcd is still running.
-        let database = open(&path)?;
+        let database = open(&path).map_err(|source| Error::database(&path, source))?;
         let log_folder = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
         let log = match Log::open(&log_folder) {
             Err(wal::Error::Missing(path)) => return Err(Error::NoLog(path)),
@@ -98,7 +111,8 @@ impl Source {
             let path = self.path.clone();
             return if found == 0 { Ok(()) } else { Err(Error::Lags { path, found, expected }) };
         }
-        (self.database, self.path) = (open(&path)?, path);
+        self.database = Database::open(&path).map_err(|source| Error::database(&path, source))?;
+        self.path = path;
         self.consistent_index = self.read_consistent_index()?.max(expected);
         Ok(())
     }
@@ -219,14 +233,7 @@ impl Source {
 
     /// The members in the database.
     fn known_members(&self) -> Result<Vec<Member>, Error> {
-        let failed = |source| Error::Database { path: self.path.clone(), source };
-        let Some(bucket) = self.bucket(buckets::MEMBERS)? else { return Ok(Vec::new()) };
-        let members = bucket.entries().map(|entry| {
-            let (key, value) = entry.map_err(failed)?;
-            let member = serde_json::from_slice(value);
-            member.map_err(|error| failed(buckets::refused(buckets::MEMBERS, key, error)))
-        });
-        members.collect()
+        restore::members(&self.database).map_err(|source| Error::database(&self.path, source))
     }
 }
 
@@ -240,8 +247,4 @@ fn member_folder(from: &Path) -> Result<PathBuf, Error> {
         }
     }
     Err(Error::NoMember(from.to_owned()))
-}
-
-fn open(path: &Path) -> Result<Database, Error> {
-    Database::open(path).map_err(|source| Error::Database { path: path.to_owned(), source })
 }

@@ -17,6 +17,8 @@
 //!
 //! - [`message`]: the records' data. [`mod@write`]: writes a log.
 
+use std::fs::File;
+use std::io::Read;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -108,6 +110,19 @@ impl Log {
         }
         let files = files.iter().map(|path| Ok((path.display().to_string(), map(path)?)));
         Self::read(files.collect::<Result<_, Unreadable>>()?)
+    }
+
+    /// The ids at the beginning of the newest file in `directory`. The etcd that writes it may run.
+    pub fn owner(directory: &Path) -> Option<Owner> {
+        const BEGINNING_BYTES: usize = 4096;
+        let path = files(directory, |name| number(name).is_some()).ok()?.pop()?;
+        let mut beginning = vec![0; BEGINNING_BYTES];
+        // etcd shortens a file that is complete, so this one is not mapped.
+        let read = File::open(path).and_then(|mut file| file.read(&mut beginning)).ok()?;
+        beginning.truncate(read);
+        let mut log = Self::default();
+        log.file(true, "", &beginning.into()).ok();
+        Some(log.owner)
     }
 
     /// Reads etcd's WAL from `files`: the name and the bytes of each, sorted by name.

@@ -1,0 +1,48 @@
+//! Reads the database of a running etcd, without a lock and without etcd's help.
+//!
+//! A transaction writes only to pages that the newest complete one does not use, and then writes its meta page. So the pages of
+//! the newest transaction stay intact at least until a meta page changes. A read is valid if both meta pages are the same before
+//! and after it. Otherwise it may have seen any bytes, which the reader treats as it treats damage.
+//!
+//! etcd never shortens the file. A defragmentation and a leader's snapshot replace it by another one.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use bytes::Bytes;
+use urd_wal::disk::Mapped;
+
+use super::read::Database;
+use super::{Error, META_BYTES, PAGE_HEADER_BYTES};
+
+type MetaPages = [[u8; PAGE_HEADER_BYTES + META_BYTES]; 2];
+
+/// Calls `read` with the database at `path`. `None` if etcd has committed a transaction meanwhile.
+///
+/// `read` must only copy, and should take a few milliseconds: a busy etcd commits at least ten times a second.
+pub fn read<T>(
+    path: &Path,
+    read: impl FnOnce(&Database) -> Result<T, Error>,
+) -> Result<Option<T>, Error> {
+    let file = File::open(path)?;
+    let open = || Database::from_bytes(Bytes::from_owner(Mapped::lazily(&file)?));
+    // The size of pages is fixed, so it may come from an earlier look at the file.
+    let page_bytes = match open() {
+        Err(Error::CutShort { .. }) => return Ok(None),
+        opened => opened?.page_bytes(),
+    };
+    let before = meta_pages(&file, page_bytes)?;
+    let result = open().and_then(|database| read(&database));
+    if meta_pages(&file, page_bytes)? != before {
+        return Ok(None);
+    }
+    result.map(Some)
+}
+
+fn meta_pages(file: &File, page_bytes: usize) -> Result<MetaPages, Error> {
+    let mut pages: MetaPages = [[0; _]; 2];
+    file.read_exact_at(&mut pages[0], 0)?;
+    file.read_exact_at(&mut pages[1], page_bytes as u64)?;
+    Ok(pages)
+}
