@@ -2,7 +2,7 @@
 //! them.
 
 /// The error text for a client at an address of [`Scope::Apart`].
-pub const APART: &str = "this member is not ready: other members have different data, see its log";
+pub const APART: &str = "this member is not ready: it reaches no majority, or other members have different data; see its log";
 
 /// Which services a listening address offers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub enum Scope {
     Metrics,
     /// `--listen-peer-urls`: a few HTTP pages for scripts, beside the protocol between members.
     Peers,
-    /// An address for clients, while a member that is not ready refuses other members: the console, metrics and health checks.
+    /// An address for clients, while the member is not ready and may never be: the console, metrics and health checks.
     Apart,
 }
 

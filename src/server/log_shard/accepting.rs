@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures_lite::future::pending;
 use urd_base::limits;
@@ -16,13 +16,16 @@ use crate::server::mesh::ToShard;
 use crate::server::mesh::port::Port;
 use crate::server::shard::Shared;
 
+/// Time for which a starting member lets clients wait, as etcd does, before it refuses them and serves its console.
+const CONSOLE_DELAY: Duration = Duration::from_secs(10);
+
 /// The tasks that accept connections. Dropping this stops them.
 pub struct Accepting {
     ports: Rc<[Port]>,
     shared: Arc<Shared>,
     /// The clients' listeners, until the member is ready.
     clients: RefCell<Vec<Listening>>,
-    /// The task that serves their addresses meanwhile, if the member refuses another one.
+    /// The task that serves their addresses meanwhile, if the member may never be ready.
     apart: RefCell<Option<Task<()>>>,
     tasks: RefCell<Vec<Task<()>>>,
 }
@@ -69,8 +72,8 @@ fn spawn(listeners: Vec<Listening>, ports: &Rc<[Port]>, shared: &Arc<Shared>) ->
     accepting.collect()
 }
 
-/// Serves the console and the probes at the clients' addresses, once this member refuses another one. Such a member may never be
-/// ready, and an operator must see why.
+/// Serves the console and the probes at the clients' addresses, once this member refuses another one, or has waited for long
+/// with a console. Such a member may never be ready, and an operator must see why.
 fn spawn_apart(listeners: &[Listening], ports: &Rc<[Port]>, shared: &Arc<Shared>) -> Task<()> {
     let copy = |(bound, options): &Listening| {
         Some((bound.try_clone().ok()?, ListenerOptions { scope: Scope::Apart, ..options.clone() }))
@@ -79,7 +82,9 @@ fn spawn_apart(listeners: &[Listening], ports: &Rc<[Port]>, shared: &Arc<Shared>
     let ports = Rc::clone(ports);
     let shared = Arc::clone(shared);
     runtime::spawn_local(async move {
-        while shared.metrics.conflicts.get().is_empty() {
+        let console_at = Instant::now() + CONSOLE_DELAY;
+        let is_console_due = || shared.limits.console && Instant::now() >= console_at;
+        while shared.metrics.conflicts.get().is_empty() && !is_console_due() {
             runtime::sleep(limits::PEER_RETRY_MAX).await;
         }
         let _accepting = spawn(listeners, &ports, &shared);
