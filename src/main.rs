@@ -4,9 +4,13 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use urd::server::carrier::{self, Carrier};
 use urd::{logging, proxy, server};
 use urd_base::{manual, output};
 use urd_config::{Config, Loaded};
+
+/// The exit code if the configuration is invalid.
+const INVALID_FLAGS: u8 = 2;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -20,19 +24,32 @@ fn main() -> ExitCode {
     if manual::is_subcommand(&arguments) {
         return manual::run(urd::command(), &arguments);
     }
-    let (config, warnings) = match Config::load(arguments, std::env::vars_os()) {
-        Ok(Loaded::Run { config, warnings }) => (config, warnings),
+    if let Err(error) = carrier::become_etcd_if_child() {
+        output::complain(format_args!("urd: {error}"));
+        return ExitCode::FAILURE;
+    }
+    match Config::load(arguments.clone(), std::env::vars_os()) {
+        Ok(Loaded::Run { config, warnings }) => run(&config, &warnings, Carrier::of(&config, None)),
         Ok(Loaded::Help(text) | Loaded::Version(text)) => {
             let Err(error) = output::print(text) else { return ExitCode::SUCCESS };
             output::complain(format_args!("urd: cannot write the result: {error}"));
-            return ExitCode::FAILURE;
+            ExitCode::FAILURE
         }
         Err(failure) => {
+            // A carried etcd may accept the flags that Urd refuses.
+            if let Some(config) = Config::load_essential(arguments, std::env::vars_os())
+                && let Some(carrier) = Carrier::of(&config, Some(failure.to_string()))
+            {
+                return run(&config, &[], Some(carrier));
+            }
             output::complain(format_args!("urd: {failure}"));
-            return ExitCode::from(2);
+            ExitCode::from(INVALID_FLAGS)
         }
-    };
-    // The guard lives until `main` returns: dropping it writes the queued log lines.
+    }
+}
+
+fn run(config: &Config, warnings: &[String], carrier: Option<Carrier>) -> ExitCode {
+    // The guard lives until this function returns: dropping it writes the queued log lines.
     let _log = match logging::init(&config.log) {
         Ok(guard) => guard,
         Err(error) => {
@@ -44,13 +61,17 @@ fn main() -> ExitCode {
         tracing::warn!("{warning}");
     }
     end_on_panic();
-    match server::run(&config) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            tracing::error!(target: logging::FATAL, "{error}");
-            ExitCode::FAILURE
+    let ended = match carrier {
+        Some(carrier) => carrier.run(),
+        None => server::run(config).map(|()| ExitCode::SUCCESS).map_err(carrier::Error::from),
+    };
+    ended.unwrap_or_else(|error| {
+        tracing::error!(target: logging::FATAL, "{error}");
+        match error {
+            carrier::Error::Flags(_) => ExitCode::from(INVALID_FLAGS),
+            _ => ExitCode::FAILURE,
         }
-    }
+    })
 }
 
 /// Makes a panic of any thread end the process, in every build profile. A panic means a broken invariant, so the other

@@ -7,6 +7,7 @@
 //! | [`error`], [`limits`], [`version`] | errors of requests, bounds that users can meet, versions and their features |
 //! | [`url`], [`values`], [`go`], [`rfc3339`] | text as etcd and Go parse and print it |
 //! | [`source`], [`tls`] | the settings of a client and of TLS, as flags give them |
+//! | [`takeover`] | the keys with which a cluster switches between etcd and Urd |
 //! | [`command_line`], [`manual`], [`ownership`] | cobra's command lines, manual pages, hints for "permission denied" |
 //! | [`output`] | standard output and standard error, with a reader that may close its pipe |
 //! | [`pem`] | the blocks of PEM files, and the system's trusted CAs |
@@ -39,6 +40,7 @@ pub mod random;
 pub mod rfc3339;
 pub mod scripts;
 pub mod source;
+pub mod takeover;
 pub mod thread;
 pub mod tls;
 pub mod traffic;

@@ -18,16 +18,15 @@ use super::{
     features, gates, logging, migration, monitoring, network, tls,
 };
 use crate::auth::{self, TokenOptions};
-use crate::unattended;
+use crate::{takeover, unattended};
 
 pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<Config, Failure> {
-    let name = settings.text("name").to_owned();
     let initial_advertise_peer_urls = settings.read("initial-advertise-peer-urls", values::urls)?;
     let advertise_client_urls = advertise_client_urls(settings, warnings)?;
     features::warn(settings, warnings)?;
     Ok(Config {
         config_file: None,
-        data_dir: given_data_dir(settings).unwrap_or_else(|| format!("{name}.urd").into()),
+        data_dir: given_data_dir(settings).unwrap_or_else(|| default_data_dir(settings)),
         is_data_dir_given: given_data_dir(settings).is_some(),
         wal_dir: settings.path("wal-dir"),
         listen_client_urls: listen(settings, "listen-client-urls")?,
@@ -36,8 +35,9 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         listen_metrics_urls: listen(settings, "listen-metrics-urls")?,
         tls: tls::build(settings, warnings)?,
         migrate_from: migration::build(settings, &advertise_client_urls, warnings)?,
+        takeover: takeover::build(settings)?,
         advertise_client_urls,
-        initial_cluster: initial_cluster(settings, &name, &initial_advertise_peer_urls),
+        initial_cluster: initial_cluster(settings, &initial_advertise_peer_urls),
         discovery: discovery::build(settings, warnings)?,
         first_start_error: discovery::first_start_error(settings),
         initial_advertise_peer_urls,
@@ -87,8 +87,12 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
         monitoring: monitoring::build(settings, warnings)?,
         archive: archive::build(settings, warnings)?,
         restore: archive::restore(settings, warnings)?,
-        name,
+        name: settings.text("name").to_owned(),
     })
+}
+
+fn default_data_dir(settings: &Settings) -> PathBuf {
+    format!("{}.urd", settings.text("name")).into()
 }
 
 fn not_negative(text: &str) -> Result<u64, String> {
@@ -292,10 +296,10 @@ fn advertise_client_urls(
     Ok(urls)
 }
 
-fn initial_cluster(settings: &Settings, name: &str, peer_urls: &[Url]) -> InitialCluster {
+fn initial_cluster(settings: &Settings, peer_urls: &[Url]) -> InitialCluster {
     match settings.text("initial-cluster") {
         "" => InitialCluster {
-            members: BTreeMap::from([(name.to_owned(), peer_urls.to_vec())]),
+            members: BTreeMap::from([(settings.text("name").to_owned(), peer_urls.to_vec())]),
             malformed: None,
         },
         text => InitialCluster::parse(text),

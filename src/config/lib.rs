@@ -31,6 +31,7 @@ mod listen_url;
 mod load;
 pub mod log;
 mod logging;
+mod login;
 mod migration;
 mod monitoring;
 mod names;
@@ -39,6 +40,7 @@ mod origin;
 mod parse;
 mod settings;
 mod table;
+pub mod takeover;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -182,6 +184,8 @@ pub struct Config {
 
     /// The etcd to migrate from.
     pub migrate_from: Option<Source>,
+    /// The settings of a member that carries etcd.
+    pub takeover: takeover::Takeover,
 
     /// `--shards`: the number of shards. `None` means one for each CPU.
     pub shards: Option<NonZeroUsize>,

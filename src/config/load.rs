@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use super::parse::{self, Command, Environment};
 use super::settings::Settings;
-use super::{Config, Failure, assemble, file, help, names};
+use super::{Config, Failure, assemble, file, help, names, takeover};
 
 /// The action that the command line selects.
 #[derive(Debug)]
@@ -38,6 +38,27 @@ impl Config {
         environment: impl IntoIterator<Item = (OsString, OsString)>,
         read_file: impl FnOnce(&Path) -> io::Result<Vec<u8>>,
     ) -> Result<Loaded, Failure> {
+        Self::load_some(arguments, environment, read_file, |_| true)
+    }
+
+    /// Reads only the flags that a member needs to run its carried etcd, and to report why Urd refuses the others.
+    pub fn load_essential(
+        arguments: impl IntoIterator<Item = OsString>,
+        environment: impl IntoIterator<Item = (OsString, OsString)>,
+    ) -> Option<Box<Config>> {
+        match Self::load_some(arguments, environment, |path| fs::read(path), takeover::is_essential)
+        {
+            Ok(Loaded::Run { config, .. }) => Some(config),
+            _ => None,
+        }
+    }
+
+    fn load_some(
+        arguments: impl IntoIterator<Item = OsString>,
+        environment: impl IntoIterator<Item = (OsString, OsString)>,
+        read_file: impl FnOnce(&Path) -> io::Result<Vec<u8>>,
+        is_read: fn(&str) -> bool,
+    ) -> Result<Loaded, Failure> {
         let mut settings = match parse::command_line(arguments)? {
             Command::Help => return Ok(Loaded::Help(help::help())),
             Command::Version => return Ok(Loaded::Version(help::version())),
@@ -52,6 +73,7 @@ impl Config {
         } else {
             environment.apply(&mut settings, &mut warnings)?;
         }
+        settings.retain(is_read);
         let config = Self::checked(&mut settings, &mut warnings)
             .map_err(|failure| settings.with_origins(failure))?;
         let config = Config { config_file, ..config };

@@ -1,13 +1,12 @@
 //! The flags of a migration from a running etcd.
 
-use urd_base::source::{Login, Password, Source};
+use urd_base::source::Source;
 use urd_base::url::Url;
 use urd_base::values;
 
 use super::failure::Failure;
-use super::origin::Origin;
 use super::settings::Settings;
-use super::tls;
+use super::{login, tls};
 
 const FROM: &str = "migrate-from";
 const USER: &str = "migrate-from-user";
@@ -16,6 +15,8 @@ const PASSWORD_FILE: &str = "migrate-from-password-file";
 const CA: &str = "migrate-from-cacert";
 const CERT: &str = "migrate-from-cert";
 const KEY: &str = "migrate-from-key";
+const LOGIN: login::Flags =
+    login::Flags { user: USER, password: PASSWORD, password_file: PASSWORD_FILE };
 
 /// Returns the etcd to migrate from, or `None` without `--migrate-from`. `own` has the client URLs of this member.
 pub(super) fn build(
@@ -24,12 +25,7 @@ pub(super) fn build(
     warnings: &mut Vec<String>,
 ) -> Result<Option<Source>, Failure> {
     let invalid = |text: String| Err(Failure::Invalid(text));
-    if settings.origin(PASSWORD) == Origin::CommandLine {
-        return invalid(format!(
-            "--{PASSWORD} would show the password in the list of processes: set the variable \
-             ETCD_MIGRATE_FROM_PASSWORD, or put the password in a file and set --{PASSWORD_FILE}"
-        ));
-    }
+    LOGIN.check(settings)?;
     let endpoints = settings.read(FROM, values::urls)?;
     if endpoints.is_empty() {
         for name in [USER, PASSWORD, PASSWORD_FILE, CA, CERT, KEY] {
@@ -46,31 +42,12 @@ pub(super) fn build(
         ));
     }
     let tls = tls::of_client(settings, [CERT, KEY, CA])?;
-    Ok(Some(Source { endpoints, tls, login: login(settings)?, ca_flag: "--migrate-from-cacert" }))
-}
-
-fn login(settings: &Settings) -> Result<Option<Login>, Failure> {
-    let (user, text) = (settings.text(USER).to_owned(), settings.text(PASSWORD).to_owned());
-    let password = match (settings.path(PASSWORD_FILE), text.is_empty()) {
-        (Some(_), false) => Err(format!(
-            "the password of --{USER} is set twice: by --{PASSWORD_FILE} and by \
-             ETCD_MIGRATE_FROM_PASSWORD; remove one of them"
-        )),
-        (Some(file), true) => Ok(Some(Password::File(file))),
-        (None, false) => Ok(Some(Password::Text(text))),
-        (None, true) => Ok(None),
-    };
-    match (user.is_empty(), password.map_err(Failure::Invalid)?) {
-        (true, None) => Ok(None),
-        (false, Some(password)) => Ok(Some(Login { user, password })),
-        (true, Some(_)) => Err(Failure::Invalid(format!(
-            "there is a password for the etcd to migrate from, but no user: set --{USER}"
-        ))),
-        (false, None) => Err(Failure::Invalid(format!(
-            "--{USER} needs a password: put it in a file and set --{PASSWORD_FILE}, or set the \
-             variable ETCD_MIGRATE_FROM_PASSWORD"
-        ))),
-    }
+    Ok(Some(Source {
+        endpoints,
+        tls,
+        login: LOGIN.read(settings)?,
+        ca_flag: "--migrate-from-cacert",
+    }))
 }
 
 #[cfg(test)]

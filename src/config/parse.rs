@@ -74,7 +74,7 @@ pub(super) fn command_line(
 }
 
 /// Splits a flag into its name without dashes and the value after the equals sign. Returns `None` if it is not a flag.
-fn split(argument: &str) -> Result<Option<(&str, Option<&str>)>, Failure> {
+pub(super) fn split(argument: &str) -> Result<Option<(&str, Option<&str>)>, Failure> {
     let Some(name) = argument.strip_prefix('-').filter(|name| !name.is_empty()) else {
         return Ok(None);
     };

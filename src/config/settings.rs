@@ -46,6 +46,11 @@ impl Settings {
         self.values.contains_key(name)
     }
 
+    /// Forgets the values of the flags whose names `is_kept` refuses.
+    pub(super) fn retain(&mut self, is_kept: impl Fn(&str) -> bool) {
+        self.values.retain(|name, _| is_kept(name));
+    }
+
     /// The names of all flags that were set.
     pub(super) fn names(&self) -> impl Iterator<Item = &'static str> {
         self.values.keys().copied()

@@ -47,6 +47,15 @@ const fn refused(name: &'static str, kind: Kind, why: &'static str) -> Flag {
     Flag { name, kind, default: "", support: Support::Refused { why }, harmless }
 }
 
+/// The names of the flags that no etcd has.
+pub(super) const OURS: &str = "
+    arbiter archive-dir archive-interval archive-recipient archive-retention archive-url audit-log auto-disarm auto-rejoin
+    carried-etcd client-cert-allowed-cn client-skip-client-san-verification compress-values cpus enable-console
+    initial-root-password-file io leader-priority learner-serves-clients memory-limit migrate-from migrate-from-cacert
+    migrate-from-cert migrate-from-key migrate-from-password migrate-from-password-file migrate-from-user require-empty-archive
+    reset-when-removed restore-from restore-identity restore-timeline restore-to scrub-interval shards shed-clients survivor-file
+    takeover-after takeover-cacert takeover-cert takeover-key takeover-password takeover-password-file takeover-user v2-history";
+
 const NO_CA_FILE: &str = "etcd has removed it, and ignoring it would accept all clients; use --trusted-ca-file and \
                           --client-cert-auth, or --peer-trusted-ca-file and --peer-client-cert-auth";
 const V2_DISCOVERY: &str =
@@ -263,7 +272,7 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Auth, "initial-root-password-file", Text, "",
         "File with root's first password. The member enables authentication before it serves."),
     used(Migration, "migrate-from", Urls, "",
-        "Client URLs of a running etcd that this new cluster replaces; see docs/migration.md."),
+        "Client URLs of a running etcd that this new cluster replaces; see docs/follow.md."),
     used(Migration, "migrate-from-cacert", Text, "",
         "CA certificates that verify that etcd; those of the system if empty."),
     used(Migration, "migrate-from-cert", Text, "", "Certificate for connections to that etcd."),
@@ -273,6 +282,21 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Migration, "migrate-from-password-file", Text, "",
         "File with the password of --migrate-from-user."),
     used(Migration, "migrate-from-password", Text, "",
+        "The password itself. Only as a variable or in a configuration file."),
+    used(Migration, "carried-etcd", Text, "",
+        "An etcd to run until `urdctl takeover`; the file carried-etcd beside urd if empty."),
+    used(Migration, "takeover-after", Duration, "",
+        "Switch from the carried etcd to Urd once all members have been ready for this long."),
+    used(Migration, "takeover-cacert", Text, "",
+        "CA certificates that verify the members' client URLs; --trusted-ca-file if empty."),
+    used(Migration, "takeover-cert", Text, "",
+        "Certificate for the reports of a member that carries etcd; --cert-file if empty."),
+    used(Migration, "takeover-key", Text, "", "Private key of --takeover-cert."),
+    used(Migration, "takeover-user", Text, "",
+        "User for those reports, who may read and write the prefix urd-takeover/."),
+    used(Migration, "takeover-password-file", Text, "",
+        "File with the password of --takeover-user."),
+    used(Migration, "takeover-password", Text, "",
         "The password itself. Only as a variable or in a configuration file."),
     used(Logging, "log-level", Level, "info",
         "Lowest level logged: debug, info, warn or error (panic and fatal mean error)."),

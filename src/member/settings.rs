@@ -49,6 +49,8 @@ pub struct Failover {
     pub sheds_clients: bool,
     /// False for an arbiter.
     pub takes_clients: bool,
+    /// Whether the other members start at the same time, so that the first election need not wait for a timeout.
+    pub campaigns_at_start: bool,
 }
 
 /// Limits of the size of entries, of the work in a pass, and of the memory for changes that no checkpoint has yet.

@@ -34,6 +34,8 @@ const CALM: Duration = Duration::from_secs(600);
 #[derive(Default)]
 pub(super) struct Suspicion {
     search: Option<Search>,
+    /// Whether this process has known a leader, or has looked for its first one.
+    has_begun: bool,
     /// The time of the last tick.
     ticked: Option<Instant>,
     /// The leader whose pongs are missing, and for how many ticks. Ticks count, and not time: this process may have been paused.
@@ -99,6 +101,17 @@ impl Search {
     }
 }
 
+fn reaches_majority(
+    world: &impl World,
+    settings: &Settings,
+    driver: &MemberDriver<impl Disk>,
+) -> bool {
+    let voters = || driver.members().voters().map(|voter| MemberId(voter.id));
+    let is_reached =
+        |id: &MemberId| *id == settings.member || reached(world, settings, *id).is_some();
+    voters().filter(is_reached).count() > voters().count() / 2
+}
+
 impl Suspicion {
     /// Suspects the leader if there is a reason, and campaigns when it is this member's turn. Returns the time of the next one.
     pub(super) fn act(
@@ -108,9 +121,17 @@ impl Suspicion {
         driver: &mut MemberDriver<impl Disk>,
         own: Condition,
     ) -> Result<Option<Instant>, Fatal> {
+        self.has_begun |= driver.node().leader().is_some();
         if !driver.node().may_suspect() {
             self.search = None;
             return Ok(None);
+        }
+        if !self.has_begun
+            && settings.failover.campaigns_at_start
+            && reaches_majority(world, settings, driver)
+        {
+            self.has_begun = true;
+            self.search = Some(Search::new(world, settings, driver, (settings.member, own)));
         }
         if let Some(leader) = driver.node().leader() {
             if !self.suspects(world, settings, driver, leader) {

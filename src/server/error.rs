@@ -41,9 +41,8 @@ pub enum RunError {
     )]
     NothingToJoin { reasons: String },
     #[error(
-        "the member at {url} is etcd {version}, and members of etcd and of Urd cannot be in one cluster. Either stop all \
-         members and start Urd on their data directories, or let a new cluster follow etcd with --migrate-from: see \
-         docs/migration.md. Remove this member from etcd's cluster if it was added there"
+        "the member at {url} is etcd {version}, and members of etcd and of Urd cannot be in one cluster. \
+         docs/migration.md has the ways from etcd to Urd. Remove this member from etcd's cluster if it was added there"
     )]
     MemberIsEtcd { url: String, version: String },
     #[error(

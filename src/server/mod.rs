@@ -21,6 +21,8 @@
 //! a leader and has compared its data (`initial_check`), it accepts clients. The main thread waits, and notifies the service
 //! manager (`supervisor`).
 //!
+//! A member that carries etcd may run that etcd first ([`carrier`]).
+//!
 //! # End
 //!
 //! 1. A signal sets a flag, which the log shard sees within a tick.
@@ -30,6 +32,7 @@
 //!    write is left, it closes the log, and the process exits with 0.
 
 pub mod admission;
+pub mod carrier;
 pub mod data_dir;
 mod error;
 mod hashes;

@@ -6,6 +6,7 @@ mod error;
 pub mod executor;
 pub mod memory_limit;
 pub mod memory_pressure;
+pub mod process;
 pub mod progress;
 pub mod resources;
 pub mod service_manager;

@@ -23,9 +23,16 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// twice: to its child, and to the process group.
 const REPEAT_TIME: Duration = Duration::from_secs(1);
 
-/// Two shared flags: whether the member must stop for any reason, and whether SIGTERM or SIGINT has arrived.
+/// Flags that all threads share.
 #[derive(Clone, Debug, Default)]
-pub struct Stop(Arc<AtomicBool>, Arc<AtomicBool>);
+pub struct Stop {
+    /// Whether the member must stop, for any reason.
+    is_set: Arc<AtomicBool>,
+    /// Whether SIGTERM or SIGINT has arrived.
+    is_signalled: Arc<AtomicBool>,
+    /// Whether the member must end its clients' requests, and go on as a voter until it is stopped.
+    is_draining: Arc<AtomicBool>,
+}
 
 impl Stop {
     /// Handles SIGTERM and SIGINT. Another signal after [`REPEAT_TIME`] ends the process at once, with exit code 1, in case the
@@ -35,8 +42,8 @@ impl Stop {
         let mut signals = Signals::new([SIGTERM, SIGINT])?;
         for signal in [SIGTERM, SIGINT] {
             flag::register_conditional_shutdown(signal, 1, Arc::clone(&is_overdue))?;
-            flag::register(signal, Arc::clone(&stop.1))?;
-            flag::register(signal, Arc::clone(&stop.0))?;
+            flag::register(signal, Arc::clone(&stop.is_signalled))?;
+            flag::register(signal, Arc::clone(&stop.is_set))?;
         }
         let arm = move || {
             signals.forever().next();
@@ -49,16 +56,25 @@ impl Stop {
     }
 
     pub fn is_set(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+        self.is_set.load(Ordering::Relaxed)
     }
 
     pub fn is_signalled(&self) -> bool {
-        self.1.load(Ordering::Relaxed)
+        self.is_signalled.load(Ordering::Relaxed)
+    }
+
+    pub fn is_draining(&self) -> bool {
+        self.is_draining.load(Ordering::Relaxed)
+    }
+
+    /// Begins a stop by ending the clients' requests. [`Stop::request`] must follow.
+    pub fn request_drain(&self) {
+        self.is_draining.store(true, Ordering::Relaxed);
     }
 
     /// Stops the member as a signal would.
     pub fn request(&self) {
-        self.0.store(true, Ordering::Relaxed);
+        self.is_set.store(true, Ordering::Relaxed);
     }
 
     /// Fails with [`SystemError::Stopped`] after a signal, or after the member has requested its own stop.
@@ -125,7 +141,7 @@ mod tests {
 
     fn stopped() -> Stop {
         let stop = Stop::default();
-        stop.0.store(true, Ordering::Relaxed);
+        stop.is_set.store(true, Ordering::Relaxed);
         stop
     }
 

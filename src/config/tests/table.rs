@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Loaded, failure, load, run};
 use crate::flag::{Flag, Kind, Support};
 use crate::names::find;
-use crate::table::FLAGS;
+use crate::table::{FLAGS, OURS};
 
 /// The flags in the help of etcd 3.7.1, except `version` and `help`.
 const ETCD_3_7: &str = "
@@ -60,13 +60,6 @@ const ETCD_IGNORED: &str = "
     max-retry-attempts peer-election-timeout peer-heartbeat-interval retry-interval snapshot
     test.coverprofile test.outputdir v vv";
 
-const OURS: &str = "initial-root-password-file audit-log enable-console io shards cpus v2-history client-cert-allowed-cn client-skip-client-san-verification migrate-from \
-     migrate-from-cacert migrate-from-cert migrate-from-key migrate-from-user migrate-from-password \
-     migrate-from-password-file archive-dir archive-interval archive-retention auto-disarm compress-values \
-     scrub-interval auto-rejoin leader-priority archive-url archive-recipient restore-from restore-identity \
-     restore-timeline arbiter learner-serves-clients shed-clients restore-to require-empty-archive reset-when-removed \
-     survivor-file";
-
 /// Returns the names of the flags of etcd 3.7.
 pub(super) fn etcds_flags() -> impl Iterator<Item = &'static str> {
     ETCD_3_7.split_whitespace()
@@ -76,7 +69,7 @@ pub(super) fn etcds_flags() -> impl Iterator<Item = &'static str> {
 fn the_table_has_every_flag_once() {
     let names: BTreeSet<&str> = FLAGS.iter().map(|flag| flag.name).collect();
     assert_eq!(names.len(), FLAGS.len(), "the table has a duplicate name");
-    let known: BTreeSet<&str> = [ETCD_3_7, ETCD_DROPPED, ETCD_IGNORED, OURS, "memory-limit"]
+    let known: BTreeSet<&str> = [ETCD_3_7, ETCD_DROPPED, ETCD_IGNORED, OURS]
         .iter()
         .flat_map(|list| list.split_whitespace())
         .collect();

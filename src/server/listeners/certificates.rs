@@ -52,6 +52,14 @@ impl Certificates {
         let peer = load("peer", &peer, flags.peer_auto, &[&config.listen_peer_urls])?;
         Ok(Self { client: client.transpose()?, peer })
     }
+
+    /// Checks that the files of the flags can be loaded. Creates no certificate, and watches none.
+    pub fn check(config: &Config) -> Result<(), tls::Error> {
+        if config.has_encrypted_clients() {
+            Identity::load(&config.tls.client)?;
+        }
+        Identity::load(&config.tls.peer).map(drop)
+    }
 }
 
 /// The hosts in URLs. Unix sockets have none.

@@ -69,6 +69,8 @@ pub struct LogExecutor {
     /// The certificate for connections with other members.
     pub peer_identity: Arc<Identity>,
     pub stop: Stop,
+    /// Whether this start has converted the data of an etcd.
+    pub has_taken_over: bool,
 }
 
 impl LogExecutor {
@@ -283,6 +285,7 @@ impl LogExecutor {
                 silence_max: config.silence_max(),
                 sheds_clients: config.sheds_clients,
                 takes_clients: !config.is_arbiter,
+                campaigns_at_start: self.has_taken_over,
             },
             v2_history: config.v2_history,
             checkpoint_entries: config.snapshot_count,

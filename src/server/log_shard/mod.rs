@@ -105,7 +105,7 @@ impl Heartbeat {
 ///
 /// `tick` is the heartbeat interval. `on_ready` is called once the member can serve clients and the initial corruption
 /// check has passed or is skipped (`is_checked`).
-/// `on_stop` is called once, when `stop` is set or this member was removed from the cluster.
+/// `on_stop` is called once, when `stop` is set or asks to drain, or this member was removed from the cluster.
 ///
 /// # Errors
 /// The member cannot go on, for example after a failed write to its log.
@@ -155,10 +155,11 @@ pub async fn run(
             on_ready();
         }
         let is_signalled = stop.is_set();
-        if is_signalled || member.is_removed() {
-            if let Some(on_stop) = on_stop.take() {
-                on_stop();
-            }
+        let is_ending = is_signalled || member.is_removed();
+        if let Some(on_stop) = on_stop.take_if(|_| is_ending || stop.is_draining()) {
+            on_stop();
+        }
+        if is_ending {
             if let Some(end) = member.stop(is_signalled) {
                 member.world().transport.stop().await;
                 recorder.finish(member.driver().writer().log().durable_end());

@@ -3,18 +3,17 @@
 //! A read cannot return from damaged bytes, and a mapped file that is cut short or unreadable raises SIGBUS. So the process
 //! cannot go on. The restart affects the data as a crash does, and needs no service manager.
 
+use std::env;
 use std::ffi::c_int;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{self, Command};
+use std::process;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicI32};
 use std::sync::{LazyLock, Mutex, OnceLock, PoisonError};
-use std::time::Duration;
-use std::{env, thread};
 
 use urd_member::raft::Fatal;
 use urd_member::repair::marker::Marker;
@@ -23,6 +22,7 @@ use urd_store::storage;
 
 use crate::server::data_dir::DataDirError;
 use crate::server::error::RunError;
+use crate::system::process::{again, wait_for_last_lines};
 use crate::system::stop::Stop;
 
 /// The environment variable that passes state across a restart for a repair: the number of restarts, and whether an earlier
@@ -33,8 +33,6 @@ pub(super) const DIFFERS: &str = "repair.differs";
 /// After this many restarts in a row without serving clients, a repair replaces all files. At `FAILURES_MAX`, the member exits.
 const FAILURES_TO_REPLACE: u32 = 2;
 const FAILURES_MAX: u32 = 4;
-/// Time that the logging thread gets to write its queued lines before the process exits or restarts.
-const LAST_LINES: Duration = Duration::from_millis(50);
 
 /// The reason why a member's files need a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,22 +160,14 @@ fn cause(error: &RunError) -> Option<Cause> {
 fn execute() {
     let failures = if HAS_SERVED.load(SeqCst) { 1 } else { ORIGIN.failures + 1 };
     if failures > FAILURES_MAX || PLACE.get().is_none_or(|(_, stop)| stop.is_signalled()) {
-        return thread::sleep(LAST_LINES);
+        return wait_for_last_lines();
     }
     tracing::warn!("restarting for the repair");
-    thread::sleep(LAST_LINES);
-    let mut arguments = env::args_os();
-    let name = arguments.next().unwrap_or_default();
-    // Prefer the binary's path. `/proc/self/exe` also works for a replaced binary, but names the process `exe`.
-    let binary = match env::current_exe() {
-        Ok(path) if path.exists() => path,
-        Ok(_) => "/proc/self/exe".into(),
-        Err(_) => name.clone().into(),
-    };
+    wait_for_last_lines();
     let origin = format!("{failures} {}", ORIGIN.has_opened || HAS_OPENED.load(SeqCst));
-    let error = Command::new(binary).arg0(name).args(arguments).env(VARIABLE, origin).exec();
+    let error = again().env(VARIABLE, origin).exec();
     tracing::error!(target: crate::logging::FATAL, %error, "cannot restart: start this member again, and it repairs its files");
-    thread::sleep(LAST_LINES);
+    wait_for_last_lines();
 }
 
 /// Wakes the thread that restarts the process, and blocks for ever. `signal` is 1 after SIGBUS, else 0. Async-signal-safe.

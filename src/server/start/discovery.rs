@@ -3,7 +3,7 @@
 
 mod dns;
 pub(crate) mod error;
-mod etcd;
+pub(in crate::server) mod etcd;
 mod token;
 
 use std::sync::Arc;

@@ -41,6 +41,7 @@ use super::mesh::uplink::Uplink;
 use super::mesh::{self, Outbox, ShardEnd, ToShard};
 use super::repair::{restart, session};
 use super::shard::{Shard, Shared};
+use super::takeover::ahead::Ahead;
 use super::takeover::{self, TakeOver};
 use super::tasks::{archiving, migration};
 use crate::api::http::health::STARTING;
@@ -53,14 +54,27 @@ use crate::system::{SystemError, cpus, memory_limit, resources};
 
 /// Runs a member until SIGTERM or SIGINT, or until it is removed from its cluster.
 pub fn run(config: &Config) -> Result<(), RunError> {
-    runtime::keep_free_memory();
+    if config.takeover.after.is_some() {
+        tracing::warn!("--takeover-after has no effect: this member carries no etcd");
+    }
     let stop = Stop::on_signals().map_err(SystemError::Signals)?;
+    run_with(config, &stop, None, &|_| {})
+}
+
+/// Runs a member, which may have converted the keys of its etcd `ahead`. Calls `on_start` before the executors start.
+pub(super) fn run_with(
+    config: &Config,
+    stop: &Stop,
+    ahead: Option<Ahead>,
+    on_start: &dyn Fn(&Arc<Shared>),
+) -> Result<(), RunError> {
+    runtime::keep_free_memory();
     let manager = ServiceManager::of_environment();
     let mut config = contents::with_data_dir(config);
     config.force_new_cluster |= survivor::is_due(&config);
     config.force_new_cluster &= !restart::ORIGIN.has_opened;
-    restart::prepare(config.tree_dir(), &stop).map_err(SystemError::Signals)?;
-    let ended = start(&config, &stop, &manager);
+    restart::prepare(config.tree_dir(), stop).map_err(SystemError::Signals)?;
+    let ended = start(&config, stop, &manager, ahead, on_start);
     match &ended {
         Ok(End::Removed) => {}
         Ok(End::Stopped) | Err(RunError::Stopped) => restart::after(None),
@@ -97,40 +111,37 @@ pub fn run(config: &Config) -> Result<(), RunError> {
     Ok(())
 }
 
-fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, RunError> {
+fn start(
+    config: &Config,
+    stop: &Stop,
+    manager: &ServiceManager,
+    ahead: Option<Ahead>,
+    on_start: &dyn Fn(&Arc<Shared>),
+) -> Result<End, RunError> {
     // Step 1: check the system's limits, and choose the CPUs, and io_uring or epoll.
     let cpus = prepare_system(config)?;
 
     // Step 2: lock and check the data directory. The lock is held until the member has ended.
     manager.starting("waiting for another process that uses the data directory");
-    let mut data_dir = lock(config, stop)?;
-    takeover::finish_interrupted(config)?;
-    let of_etcd = match contents::is_of_etcd(config, &data_dir) {
-        true => Some(TakeOver::open(config, stop)?),
-        false => contents::prepare(config, &mut data_dir).map(|()| None)?,
-    };
+    let (mut data_dir, of_etcd) = open_data_dir(config, stop)?;
 
     // Step 3: load the certificates, open the listeners for metrics, and convert, restore or repair the data.
-    let stored = if of_etcd.is_none() { data_dir.stored_identity()? } else { None };
-    let is_first_start = of_etcd.is_none() && stored.is_none();
+    let has_taken_over = of_etcd.is_some();
+    let stored = if has_taken_over { None } else { data_dir.stored_identity()? };
+    let is_first_start = !has_taken_over && stored.is_none();
     stored.iter().for_each(|identity| session::count_peers(config, identity));
     let damaged = stored.filter(|_| session::is_due(config));
     let certificates = Certificates::load(config, is_first_start)?;
     let etcd = migration::connect(config)?;
     let metrics = listen::open(Scope::Metrics, config, &certificates, stop)?;
     let restores = is_first_start && config.restore.is_some() && !restart::ORIGIN.has_opened;
-    let reason = status(of_etcd.is_some(), damaged.is_some(), restores);
+    let reason = status(has_taken_over, damaged.is_some(), restores);
     let early_probes = EarlyProbes::start(&metrics, reason, &cpus, stop);
     let opened = OnceCell::new();
     let start =
         Start { certificates: &certificates, listeners: &opened, cpus: &cpus, stop, manager };
-    if of_etcd.is_some() || restores {
-        // Try the ports first, so that a start that cannot listen leaves the data directory unchanged.
-        drop(Listeners::open(config, Vec::new(), &certificates, stop)?);
-        match of_etcd {
-            Some(of_etcd) => of_etcd.run(stop)?,
-            None => restoring::run(config, start)?,
-        }
+    if has_taken_over || restores {
+        obtain_data(config, of_etcd, ahead, start)?;
         contents::prepare(config, &mut data_dir)?;
     }
     if is_first_start && !restores {
@@ -152,16 +163,71 @@ fn start(config: &Config, stop: &Stop, manager: &ServiceManager) -> Result<End, 
         Some(listeners) => Listeners { metrics, ..listeners },
         None => Listeners::open(config, metrics, &certificates, stop)?,
     };
-    // The record comes before `identity.json`, with which the directory becomes a member.
-    claim.record.iter().try_for_each(|record| disk_file::write(&config.state_dir(), record))?;
-    contents::create(config, &mut data_dir, claim.is_first.then_some(&claim.identity))?;
+    create_member(config, &mut data_dir, &claim)?;
 
     let shared = Arc::new(options::shared(config, &claim.identity, &cpus, etcd)?);
-    let raft = options::raft(config, shared.identity.member)?;
-    let (peer_identity, config, stop) = (certificates.peer, config.clone(), stop.clone());
-    let log =
-        LogExecutor { config, raft, claim, shared, listeners, early_probes, peer_identity, stop };
+    on_start(&shared);
+    let log = LogExecutor {
+        config: config.clone(),
+        raft: options::raft(config, shared.identity.member)?,
+        claim,
+        shared,
+        listeners,
+        early_probes,
+        peer_identity: certificates.peer,
+        stop: stop.clone(),
+        has_taken_over,
+    };
     run_executors(log, manager)
+}
+
+/// Locks and checks the data directory. If it has the data of an etcd, locks those too.
+fn open_data_dir<'a>(
+    config: &'a Config,
+    stop: &Stop,
+) -> Result<(DataDir, Option<TakeOver<'a>>), RunError> {
+    let mut data_dir = lock(config, stop)?;
+    takeover::finish_interrupted(config)?;
+    if contents::is_of_etcd(config, &data_dir) {
+        return Ok((data_dir, Some(TakeOver::open(config, stop)?)));
+    }
+    contents::prepare(config, &mut data_dir)?;
+    Ok((data_dir, None))
+}
+
+/// Converts the data of an etcd, or else restores those of `--restore-from`.
+fn obtain_data(
+    config: &Config,
+    of_etcd: Option<TakeOver<'_>>,
+    ahead: Option<Ahead>,
+    start: Start<'_>,
+) -> Result<(), RunError> {
+    // Try the ports first, so that a start that cannot listen leaves the data directory unchanged.
+    drop(Listeners::open(config, Vec::new(), start.certificates, start.stop)?);
+    match of_etcd {
+        Some(of_etcd) => of_etcd.run(ahead, start.stop),
+        None => restoring::run(config, start),
+    }
+}
+
+/// Creates the member's directories, and at a first start its identity.
+fn create_member(
+    config: &Config,
+    data_dir: &mut DataDir,
+    claim: &Claim,
+) -> Result<(), DataDirError> {
+    // The record comes before `identity.json`, with which the directory becomes a member.
+    claim.record.iter().try_for_each(|record| disk_file::write(&config.state_dir(), record))?;
+    contents::create(config, data_dir, claim.is_first.then_some(&claim.identity))
+}
+
+/// Answers probes with `reason` after the member has stopped, until the result is dropped.
+pub(super) fn answer_probes(config: &Config, reason: &'static str) -> Option<EarlyProbes> {
+    // The member's own `Stop` is set.
+    let stop = Stop::default();
+    let certificates = Certificates::load(config, false).ok()?;
+    let metrics = listen::open(Scope::Metrics, config, &certificates, &stop).ok()?;
+    EarlyProbes::start(&metrics, reason, &cpus::of(config).ok()?, &stop)
 }
 
 /// The text that failed probes show during this start.
@@ -178,7 +244,7 @@ fn status(takes_over: bool, repairs: bool, restores: bool) -> &'static str {
 }
 
 /// Returns the CPUs of the shards.
-fn prepare_system(config: &Config) -> Result<Vec<usize>, SystemError> {
+pub(super) fn prepare_system(config: &Config) -> Result<Vec<usize>, SystemError> {
     resources::raise_limits();
     let cpus = cpus::of(config)?;
     resources::check(cpus.len())?;
@@ -189,7 +255,7 @@ fn prepare_system(config: &Config) -> Result<Vec<usize>, SystemError> {
 }
 
 /// Opens and locks the data directory. Waits up to `LOCK_TIMEOUT` for the lock, since a killed process takes some time to end.
-fn lock(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
+pub(super) fn lock(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
     let mut locked = None;
     let open = || {
         let mut data_dir = DataDir::open(&config.data_dir)?;

@@ -149,7 +149,8 @@ impl NewMember {
         })
     }
 
-    fn disk(&self) -> Result<PlainDisk, Error> {
+    /// The directory of the future store, for the engine's jobs.
+    pub fn disk(&self) -> Result<PlainDisk, Error> {
         let directory = self.tree_dir();
         Ok(PlainDisk::open(&directory).map_err(|source| io_error("open", &directory, source))?)
     }

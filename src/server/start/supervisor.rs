@@ -59,8 +59,9 @@ pub fn run(
                 tracing::info!(%member, ?clients, "ready to serve client requests");
                 manager.ready(&format!("serving clients at {}", clients.join(",")));
             }
-            // A stop without a signal is a restart for a repair, which the service manager must not see as a stop.
-            Ok(Report::Stopping) if stop.is_set() && !stop.is_signalled() => {}
+            // A stop without a signal is a restart in this process, which the service manager must not see as a stop.
+            Ok(Report::Stopping)
+                if (stop.is_set() || stop.is_draining()) && !stop.is_signalled() => {}
             Ok(Report::Stopping) => {
                 if !stop.is_set() {
                     // A removed member exits successfully. Report it ready first, or systemd may count a failed start.

@@ -8,20 +8,32 @@
 //! members have elected a leader and committed an entry without it. Then they have all acknowledged writes, and no leader
 //! counts on this member's log. The operator has to confirm that.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 
+use futures_lite::future::block_on;
 use raft::eraftpb::{Entry, HardState};
 use thiserror::Error;
+use urd_base::ids::{MemberId, Revision, Term};
+use urd_config::Config;
 use urd_formats::etcd::import::Source;
 use urd_formats::etcd::new_member::{self, RaftState};
 use urd_formats::etcd::tail;
 use urd_formats::etcd::wal::message::{Owner, Position};
 use urd_member::raft::{Fatal, replay};
 use urd_store::Store;
+use urd_wal::Offline;
+use urd_wal::disk::read_only::ReadOnlyDisk;
 
 use super::files::Files;
 use super::unused::RaftEnd;
-use crate::server::data_dir::{DataDirError, StoredIdentity, etcd_paths, has_member};
+use crate::server::data_dir::{
+    DataDir, DataDirError, StoredIdentity, etcd_paths, has_member, replace,
+};
+use crate::server::start::bootstrap;
+
+/// The file among Urd's kept files that has the store's revision at the revert.
+const REVISION: &str = "reverted-revision";
 
 /// Why a member's data were not converted back to etcd's files.
 #[derive(Debug, Error)]
@@ -32,6 +44,8 @@ pub enum Error {
     Write(#[from] new_member::Error),
     #[error(transparent)]
     Log(#[from] Fatal),
+    #[error("{0}")]
+    Unreadable(String),
     #[error(
         "this member has no complete data yet: it has not joined its cluster, or copies another one. Remove it from the cluster, \
          and add it again with an empty data directory"
@@ -53,6 +67,57 @@ pub struct Member {
     pub store: Store,
     /// The log's entries after the last one that `store` has applied.
     pub tail: Vec<Entry>,
+}
+
+impl Member {
+    /// `store` has applied the committed entries of `log`.
+    ///
+    /// # Errors
+    /// The log is damaged, or does not belong to the store.
+    pub fn new(
+        identity: StoredIdentity,
+        log: &Offline<ReadOnlyDisk>,
+        store: Store,
+    ) -> Result<Self, Fatal> {
+        let entries = log.entries();
+        let hard_state = replay::hard_state(&entries, log.hard_state(), &store)?;
+        let mut tail = Vec::new();
+        if replay::follows(&entries, &store)? {
+            replay::for_each_entry(&entries, store.applied().0 + 1, entries.last(), |entry| {
+                tail.push(entry);
+                Ok::<_, Fatal>(())
+            })?;
+        }
+        Ok(Self { identity, hard_state, store, tail })
+    }
+
+    /// Locks and reads the files of a member that this process has just run.
+    pub(in crate::server) fn read(config: &Config) -> Result<(DataDir, Self), Error> {
+        let unreadable = |error: &dyn std::error::Error| Error::Unreadable(error.to_string());
+        let data_dir = DataDir::open_existing(&config.data_dir)?;
+        let identity = data_dir.stored_identity()?.ok_or(Error::NoData)?;
+        let engine = block_on(urd_engine::read(&ReadOnlyDisk::new(config.tree_dir())));
+        let mut store =
+            Store::open(engine.map_err(|it| unreadable(&it))?).map_err(|it| unreadable(&it))?;
+        let log = block_on(Offline::open(ReadOnlyDisk::new(config.log_dir())));
+        let log = log.map_err(|it| unreadable(&it))?;
+        let entries = log.entries();
+        bootstrap::begin(&mut store, &identity, &entries);
+        let commit = replay::hard_state(&entries, log.hard_state(), &store)?.commit;
+        replay::replay_all(&entries, commit, MemberId(identity.member_id), &mut store)?;
+        Ok((data_dir, Self::new(identity, &log, store)?))
+    }
+
+    /// The term of the member's last entry.
+    pub(in crate::server) fn last_term(&self) -> Term {
+        Term(raft_end(self).last.term)
+    }
+}
+
+/// The store's revision at the last revert of the member in `data_dir`, or 0. An order from before it must not undo that revert.
+pub(in crate::server) fn reverted_revision(data_dir: &Path) -> Revision {
+    let text = fs::read_to_string(Files::new(data_dir, None).reverted().join(REVISION));
+    Revision(text.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0))
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -96,10 +161,13 @@ impl Revert {
         self.files.remove_exported()?;
         let drops_v2 = !options.has_v2 && member.store.view().v2_has_nodes();
         let end = raft_end(&member);
+        let revision = member.store.revision();
         if drops_v2 || !self.is_unchanged(&end) {
             self.export(member, options)?;
         }
-        end.write(&urd_config::state_dir(&self.files.data_dir))?;
+        let state = urd_config::state_dir(&self.files.data_dir);
+        end.write(&state)?;
+        replace(&state, REVISION, format!("{revision}\n").as_bytes())?;
         self.files.switch_to_etcd()?;
         Ok(self.files.reverted())
     }
@@ -107,7 +175,7 @@ impl Revert {
     /// Whether the member's term, vote and last entry still match etcd's original files, which can then be restored as they are.
     fn is_unchanged(&self, end: &RaftEnd) -> bool {
         let Some(log) = self.files.kept_log() else { return false };
-        let Ok(kept) = Source::open(&self.files.kept(), Some(&log)) else { return false };
+        let Ok(kept) = Source::open_lazily(&self.files.kept(), Some(&log)) else { return false };
         kept.log.owner == end.owner
             && kept.end().is_ok_and(|(state, last)| {
                 (state.term, state.vote, last) == (end.term, end.vote, end.last)

@@ -17,12 +17,14 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-use urd_config::{MEMBER, log_dir, snap_dir, state_dir};
+use urd_config::{MEMBER, log_dir, snap_dir, state_dir, tree_dir};
+use urd_formats::etcd::wal::message::Owner;
 
 use crate::server::data_dir::{
-    DataDirError, etcd_paths, flat, has_log, io_error, is_same, log_move, make_private, names,
-    remove, rename, sync,
+    DataDirError, StoredIdentity, etcd_paths, flat, has_log, io_error, is_same, log_move,
+    make_private, names, remove, rename, sync,
 };
+use crate::server::start::new_member::{self, NewMember, Target};
 
 const BUILDING: &str = ".takeover";
 const BUILT: &str = "urd.new";
@@ -103,12 +105,27 @@ impl Files {
         remove(&self.building())
     }
 
+    /// Begins the data directory of the member `owner`, in place of any partly converted one.
+    pub(super) fn begin_building(&self, owner: Owner) -> Result<NewMember, new_member::Error> {
+        self.remove_building()?;
+        let identity = StoredIdentity::new(owner.cluster, owner.member, Vec::new());
+        NewMember::begin(Target { data_dir: self.building(), wal_dir: None, identity })
+    }
+
+    /// Removes the data that an earlier take-over and its revert have kept. The record of the member's disk stays.
+    pub(super) fn remove_earlier_data(&self) -> Result<(), DataDirError> {
+        let reverted = self.reverted();
+        let directories =
+            [self.kept(), self.exported(), tree_dir(&reverted), log_move::packed(&reverted)];
+        self.kept_logs().chain(directories).try_for_each(|path| remove(&path))
+    }
+
     /// Moves etcd's files aside, and the data that were converted from them to the state directory. The log is packed then.
     pub(super) fn switch_to_urd(&self) -> Result<(), DataDirError> {
         // First remove the leftovers of an earlier take-over. If this one is interrupted, the next start would mistake an old
         // `member/etcd/snap` for proof that etcd's current files were moved there.
-        let earlier = self.kept_logs().chain([self.kept(), self.reverted(), self.exported()]);
-        earlier.into_iter().try_for_each(|path| remove(&path))?;
+        self.remove_earlier_data()?;
+        remove(&self.reverted())?;
         make_private(&self.kept())?;
         sync(&self.member)?;
         let built = state_dir(&self.building());

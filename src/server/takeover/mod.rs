@@ -32,11 +32,14 @@
 //! A member that was added and has not received the entry that adds it drops its log, and joins like a new member. No leader has
 //! counted on that log.
 //!
+//! A member that carries etcd converts the keys `ahead`, while that etcd still runs.
+//!
 //! # Kills
 //!
 //! The member is built beside etcd's files, and one rename decides which of the two counts (`files`). A start begins again if it
 //! was killed before that rename, and completes the moves if it was killed after it.
 
+pub(super) mod ahead;
 pub mod back;
 mod error;
 mod files;
@@ -55,18 +58,20 @@ use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::import::{self, Continuation, Source};
+use urd_formats::etcd::wal::Log;
 use urd_formats::etcd::wal::message::Owner;
 use urd_formats::etcd::{self, restore};
 use urd_member::raft::entry;
 use urd_store::Store;
 
+use self::ahead::Ahead;
 use self::files::Files;
 use self::unused::RaftEnd;
 use super::admission::disk_file;
-use super::data_dir::{DataDirError, StoredIdentity, free_bytes, has_log, log_owner};
+use super::data_dir::{DataDirError, etcd_paths, free_bytes, has_log, log_owner};
 use super::error::RunError;
 use super::shard::shared::unix_nanoseconds;
-use super::start::new_member::{NewMember, Target};
+use super::start::new_member::NewMember;
 use crate::system::stop::Stop;
 
 /// The text that the log and failed health probes show while etcd's data are converted.
@@ -78,6 +83,28 @@ const SPARE_BYTES: u64 = 16 << 20;
 /// Finishes moving files if a process was killed while it swapped etcd's for Urd's, or swapped them back (`urdutl revert`).
 pub(super) fn finish_interrupted(config: &Config) -> Result<(), DataDirError> {
     Files::new(&config.data_dir, config.wal_dir.as_deref()).finish_interrupted()
+}
+
+/// Replays the log of a stopped etcd on an empty store, to find anything that a take-over would refuse. Changes no file.
+pub(super) fn try_log(config: &Config, stop: &Stop) -> Result<(), RunError> {
+    let files = Files::new(&config.data_dir, config.wal_dir.as_deref());
+    if !files.snap().join("db").exists() || !etcd_paths::has_log(&files.etcd_log()) {
+        return Ok(());
+    }
+    // This waits for an etcd that is still ending.
+    let _locked = TakeOver::open(config, stop)?;
+    let source =
+        Source::open_lazily(&config.data_dir, Some(&files.etcd_log())).map_err(Error::from)?;
+    source
+        .resume(&mut Store::new(), unix_nanoseconds(), config.max_learners)
+        .map_err(Error::from)?;
+    Ok(())
+}
+
+/// The ids in the log of an etcd that may run. `None` if it has not written them yet.
+pub(super) fn owner(config: &Config) -> Option<Owner> {
+    let files = Files::new(&config.data_dir, config.wal_dir.as_deref());
+    Log::owner(&files.etcd_log()).filter(|owner| owner.member != 0)
 }
 
 /// The data of a stopped etcd, locked so that no etcd can start on them during their conversion.
@@ -104,7 +131,7 @@ impl<'a> TakeOver<'a> {
             log_owner::check_free(log, &config.data_dir)?;
         }
         let waiting = Once::new();
-        let opened = stop.retry(limits::LOCK_TIMEOUT, || match Database::open(&path) {
+        let opened = stop.retry(limits::LOCK_TIMEOUT, || match Database::open_lazily(&path) {
             Err(etcd::Error::InUse) => {
                 waiting.call_once(|| tracing::info!(?path, "waiting for etcd to stop"));
                 None
@@ -118,11 +145,10 @@ impl<'a> TakeOver<'a> {
     }
 
     /// Converts etcd's data to Urd's files, and moves etcd's files aside. An error before the moves changes nothing.
-    pub(super) fn run(self, stop: &Stop) -> Result<(), RunError> {
+    pub(super) fn run(self, ahead: Option<Ahead>, stop: &Stop) -> Result<(), RunError> {
         let (begun, files) = (Instant::now(), &self.files);
         tracing::info!(path = ?self.config.data_dir, "{STATUS}");
-        files.remove_building()?;
-        if let Err(error) = self.build(stop) {
+        if let Err(error) = self.build(ahead, stop) {
             files.remove_building().ok();
             stop.check()?;
             return Err(error.into());
@@ -136,9 +162,9 @@ impl<'a> TakeOver<'a> {
         Ok(())
     }
 
-    fn build(&self, stop: &Stop) -> Result<(), Error> {
-        let usable = self.usable_bytes()?;
-        let source = Source::open(&self.config.data_dir, Some(&self.files.etcd_log()))?;
+    fn build(&self, ahead: Option<Ahead>, stop: &Stop) -> Result<(), Error> {
+        let open = if ahead.is_some() { Source::open_lazily } else { Source::open };
+        let source = open(&self.config.data_dir, Some(&self.files.etcd_log()))?;
         if let Some(torn) = &source.log.torn {
             let (file, offset) = (&torn.file, torn.offset);
             tracing::warn!(file, offset, "skipping an incomplete record at the end of etcd's log");
@@ -148,23 +174,10 @@ impl<'a> TakeOver<'a> {
         if own == 0 {
             return Err(Error::NoOwner(self.files.etcd_log()));
         }
-        let (data_dir, identity) =
-            (self.files.building(), StoredIdentity::new(cluster, own, Vec::new()));
-        let member = NewMember::begin(Target { data_dir, wal_dir: None, identity })?;
-        let mut store = member.build(|relieve| {
-            let built = restore::build(&source.database, 0, |engine| {
-                if engine.statistics().bytes > usable {
-                    return Err(io::ErrorKind::StorageFull.into());
-                }
-                if stop.is_set() { Err(io::ErrorKind::Interrupted.into()) } else { relieve(engine) }
-            });
-            built.map_err(|error| match error {
-                etcd::Error::Write(cause) if cause.kind() == io::ErrorKind::StorageFull => {
-                    self.no_space()
-                }
-                error => import::Error::database(&source.path, error).into(),
-            })
-        })?;
+        let (member, mut store) = match ahead.and_then(|ahead| ahead.finish(&source)) {
+            Some(converted) => converted,
+            None => self.convert(&source, stop)?,
+        };
         let Continuation { state, tail } =
             source.resume(&mut store, unix_nanoseconds(), self.config.max_learners)?;
         let hard_state = HardState { term: state.term, vote: state.vote, ..HardState::default() };
@@ -197,6 +210,27 @@ impl<'a> TakeOver<'a> {
         let entries = entries.collect::<Result<Vec<_>, _>>()?;
         let hard_state = HardState { commit: state.commit, ..hard_state };
         Ok(member.finish_with(Some(store), &hard_state, &entries)?)
+    }
+
+    /// Builds a store from the whole database.
+    fn convert(&self, source: &Source, stop: &Stop) -> Result<(NewMember, Store), Error> {
+        let member = self.files.begin_building(source.log.owner)?;
+        let usable = self.usable_bytes()?;
+        let store = member.build(|relieve| {
+            let built = restore::build(&source.database, 0, |engine| {
+                if engine.statistics().bytes > usable {
+                    return Err(io::ErrorKind::StorageFull.into());
+                }
+                if stop.is_set() { Err(io::ErrorKind::Interrupted.into()) } else { relieve(engine) }
+            });
+            built.map_err(|error| match error {
+                etcd::Error::Write(cause) if cause.kind() == io::ErrorKind::StorageFull => {
+                    self.no_space()
+                }
+                error => import::Error::database(&source.path, error).into(),
+            })
+        })?;
+        Ok((member, store))
     }
 
     /// Gives the member its former disk and log again, if etcd [has not used](unused) its files since a revert.

@@ -4,7 +4,6 @@ use std::io::Write;
 
 use urd::server::data_dir::DataDir;
 use urd::server::takeover::back::{self, Error, Options, Revert};
-use urd_member::raft::{Fatal, replay};
 
 use crate::failure::{Failure, complain};
 use crate::member::{Directories, Member};
@@ -64,16 +63,7 @@ fn read(member: &Member) -> Result<back::Member, Failure> {
     let (log, mut store) = (member.log()?, member.store()?);
     crate::member::replay(Some(&identity), &log, &mut store)?;
     crate::member::check_store(&store)?;
-    let entries = log.entries();
-    let hard_state = replay::hard_state(&entries, log.hard_state(), &store)?;
-    let mut tail = Vec::new();
-    if replay::follows(&entries, &store)? {
-        replay::for_each_entry(&entries, store.applied().0 + 1, entries.last(), |entry| {
-            tail.push(entry);
-            Ok::<_, Fatal>(())
-        })?;
-    }
-    Ok(back::Member { identity, hard_state, store, tail })
+    Ok(back::Member::new(identity, &log, store)?)
 }
 
 impl From<Error> for Failure {

@@ -1,9 +1,11 @@
-//! Finds out whether the other members in `--initial-cluster` are etcd, after none of them has sent a list of members.
+//! Finds out whether other members are etcd, as after none in `--initial-cluster` has sent a list of members.
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_lite::future::block_on;
 use serde::Deserialize;
+use urd_base::tls;
 use urd_base::url::Url;
 use urd_client::tls::Identity;
 use urd_client::{Client, Source, Timing};
@@ -16,13 +18,38 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// A peer's JSON response to `GET /version`.
 #[derive(Deserialize)]
-struct Versions {
+pub(in crate::server) struct Versions {
     etcdserver: String,
     /// Only Urd sends this field, so a peer without it is etcd.
     urdcluster: Option<u64>,
 }
 
-/// Asks each of the peer URLs for `/version`. Returns the URL and the version of the first peer that is etcd.
+impl Versions {
+    pub(in crate::server) fn is_urd(&self) -> bool {
+        self.urdcluster.is_some()
+    }
+}
+
+/// Each peer URL with its response to `GET /version`, or the reason why there is none.
+type Responses = Vec<(String, Result<Versions, String>)>;
+
+/// Asks each of the peer URLs for `/version`. Fails if there are none, or if the certificates cannot be loaded.
+pub(in crate::server) fn ask_versions(
+    endpoints: Vec<Url>,
+    tls: tls::Settings,
+) -> Result<Responses, String> {
+    if endpoints.is_empty() {
+        return Err("there is no peer URL".to_owned());
+    }
+    let source = Source { endpoints, tls, login: None, ca_flag: "--peer-trusted-ca-file" };
+    let timing = Timing { dial_timeout: PATIENCE, ..Timing::default() };
+    let client = Client::start_timed(&source, timing).map_err(|error| error.to_string())?;
+    let parse = |page: Bytes| serde_json::from_slice(&page).map_err(|error| error.to_string());
+    let pages = block_on(client.get_each("/version"));
+    Ok(pages.into_iter().map(|(url, page)| (url, page.and_then(parse))).collect())
+}
+
+/// Returns the URL and the version of the first peer that is etcd.
 ///
 /// # Errors
 /// A signal ended the start.
@@ -31,17 +58,11 @@ pub(super) fn find(
     identity: &Identity,
     stop: &Stop,
 ) -> Result<Option<(String, String)>, RunError> {
-    if endpoints.is_empty() {
-        return Ok(None);
-    }
     let tls = identity.settings().clone();
-    let source = Source { endpoints, tls, login: None, ca_flag: "--peer-trusted-ca-file" };
     let request = move || {
-        let timing = Timing { dial_timeout: PATIENCE, ..Timing::default() };
-        let client = Client::start_timed(&source, timing).ok()?;
-        block_on(client.get_each("/version")).into_iter().find_map(|(url, page)| {
-            let versions: Versions = serde_json::from_slice(&page.ok()?).ok()?;
-            versions.urdcluster.is_none().then_some((url, versions.etcdserver))
+        ask_versions(endpoints, tls).ok()?.into_iter().find_map(|(url, versions)| {
+            let versions = versions.ok().filter(|versions| !versions.is_urd())?;
+            Some((url, versions.etcdserver))
         })
     };
     Ok(stop.unless_set(2 * PATIENCE, request)?.flatten())

@@ -1,4 +1,4 @@
-//! The v3 command line: all commands of etcdctl 3.7, and `history`, `revert`, `scrub` and `migrate`.
+//! The v3 command line: all commands of etcdctl 3.7, and `history`, `revert`, `scrub`, `migrate` and `takeover`.
 //!
 //! Each command or group has a file with its arguments, calls and output. Errors have the words and exit codes of
 //! etcdctl. [`client`] is the connection, [`methods`] has the calls, [`mod@print`] the output formats, [`session`] a
@@ -39,6 +39,7 @@ mod scale;
 mod scrub;
 mod session;
 mod snapshot;
+mod takeover;
 mod turn;
 mod txn;
 mod txn_text;
@@ -76,6 +77,7 @@ enum Commands {
     Get(kv::GetArgs),
     Put(kv::PutArgs),
     Del(kv::DelArgs),
+    #[command(alias = "t")]
     Txn(txn::TxnArgs),
     Compaction(compaction::CompactionArgs),
     Watch(watch::WatchArgs),
@@ -105,6 +107,7 @@ enum Commands {
     /// Migrate from a running etcd
     #[command(subcommand)]
     Migrate(migrate::MigrateCommand),
+    Takeover(takeover::Args),
     Lock(lock::LockArgs),
     Elect(elect::ElectArgs),
     /// Enable and disable authentication
@@ -178,6 +181,7 @@ async fn dispatch(global: &Global, command: Commands) -> Result<(), Failure> {
         Commands::Downgrade(command) => downgrade::run(global, command).await,
         Commands::MakeMirror(args) => make_mirror::run(global, args).await,
         Commands::Migrate(command) => migrate::run(global, command).await,
+        Commands::Takeover(args) => takeover::run(global, args).await,
         Commands::Lock(args) => lock::run(global, args).await,
         Commands::Elect(args) => elect::run(global, args).await,
         Commands::Auth(command) => auth::run(global, command).await,

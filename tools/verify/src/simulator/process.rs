@@ -448,6 +448,7 @@ fn member_settings(
             silence_max: if settings.has_given_timeout() { election_timeout } else { 3 * tick },
             sheds_clients: true,
             takes_clients: true,
+            campaigns_at_start: settings.has_given_timeout(),
         },
         v2_history: settings.space.v2_history,
         checkpoint_entries: if is_due { 1 } else { settings.checkpoint_entries },

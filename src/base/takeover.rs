@@ -1,0 +1,94 @@
+//! The keys through which `urdctl takeover` and the members that carry etcd agree on a switch between etcd and Urd.
+//!
+//! | key after `urd-takeover/CLUSTER/` | value | written by |
+//! |---|---|---|
+//! | `order` | `urd` or `etcd`: the [`Program`] that all members shall run | `urdctl`, or a member with `--takeover-after` |
+//! | `members/MEMBER` | a [`Report`] as JSON, with a lease | that member |
+//!
+//! The ids are hexadecimal. The cluster's id keeps a mirror of the keys from switching another cluster.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{ClusterId, MemberId};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Program {
+    Etcd,
+    Urd,
+}
+
+impl Program {
+    /// The value of the key `order`.
+    pub fn order(self) -> &'static str {
+        match self {
+            Self::Etcd => "etcd",
+            Self::Urd => "urd",
+        }
+    }
+
+    pub fn of_order(value: &[u8]) -> Option<Self> {
+        [Self::Etcd, Self::Urd].into_iter().find(|program| program.order().as_bytes() == value)
+    }
+}
+
+impl fmt::Display for Program {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Etcd => "etcd",
+            Self::Urd => "Urd",
+        })
+    }
+}
+
+/// A member's program, and whether the member can switch to the other one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    pub runs: Program,
+    pub version: String,
+    pub checks: Vec<Check>,
+    /// Whether the member has read an order to switch, and waits only for the other members.
+    pub is_prepared: bool,
+}
+
+impl Report {
+    pub fn is_ready(&self) -> bool {
+        self.checks.iter().all(|check| check.has_passed)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Check {
+    pub name: String,
+    pub has_passed: bool,
+    /// The finding. If the check has failed, it includes the remedy.
+    pub text: String,
+}
+
+impl Check {
+    pub fn new(name: &str, outcome: Result<String, String>) -> Self {
+        let has_passed = outcome.is_ok();
+        Self { name: name.to_owned(), has_passed, text: outcome.unwrap_or_else(|text| text) }
+    }
+}
+
+/// The keys of one cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Keys(pub ClusterId);
+
+impl Keys {
+    /// The first key of the range that has all keys, and its exclusive end.
+    pub fn range(self) -> [String; 2] {
+        ['/', '0'].map(|last| format!("urd-takeover/{}{last}", self.0))
+    }
+
+    pub fn order(self) -> String {
+        format!("urd-takeover/{}/order", self.0)
+    }
+
+    pub fn report(self, member: MemberId) -> String {
+        format!("urd-takeover/{}/members/{member}", self.0)
+    }
+}

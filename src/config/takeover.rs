@@ -1,0 +1,115 @@
+//! The flags of a member that carries etcd, and the arguments that this etcd gets.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use urd_base::source::Login;
+use urd_base::values;
+
+use super::failure::Failure;
+use super::flag::Flag;
+use super::settings::Settings;
+use super::table::OURS;
+use super::{login, names, parse, tls};
+
+/// The flags without which a member cannot find etcd's data and report to its cluster. Those of TLS count, too.
+const ESSENTIAL: [&str; 9] = [
+    "name",
+    "data-dir",
+    "wal-dir",
+    "carried-etcd",
+    "initial-cluster",
+    "initial-advertise-peer-urls",
+    "max-learners",
+    "auto-tls",
+    "peer-auto-tls",
+];
+/// Flags of Urd that restrict access. etcd gets them and fails, instead of admitting more clients.
+const RESTRICTING: [&str; 1] = ["client-cert-allowed-cn"];
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Takeover {
+    /// `--carried-etcd`. `None` means the file `carried-etcd` beside this binary, if there is one.
+    pub etcd: Option<PathBuf>,
+    /// `--takeover-after`: how long all members must be ready before they switch by themselves. `None` means never.
+    pub after: Option<Duration>,
+    /// The certificates that the flags give for connections to the cluster's client URLs.
+    pub tls: urd_base::tls::Settings,
+    pub login: Option<Login>,
+}
+
+pub(super) fn build(settings: &Settings) -> Result<Takeover, Failure> {
+    let flags = login::Flags {
+        user: "takeover-user",
+        password: "takeover-password",
+        password_file: "takeover-password-file",
+    };
+    Ok(Takeover {
+        etcd: settings.path("carried-etcd"),
+        after: settings.read_optional("takeover-after", values::duration)?,
+        tls: tls::of_client(settings, ["takeover-cert", "takeover-key", "takeover-cacert"])?,
+        login: flags.read(settings)?,
+    })
+}
+
+pub(super) fn is_essential(name: &str) -> bool {
+    let is_of_tls =
+        ["cert-file", "key-file", "trusted-ca-file"].iter().any(|it| name.ends_with(it));
+    ESSENTIAL.contains(&name) || name.starts_with("takeover-") || is_of_tls
+}
+
+/// The names of the variables that set Urd's own flags. etcd would log their values.
+pub fn own_variables() -> impl Iterator<Item = String> {
+    OURS.split_whitespace().filter_map(names::find).map(Flag::variable)
+}
+
+/// Removes Urd's own flags from a valid command line.
+pub fn arguments_of_etcd(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    let mut arguments = arguments.into_iter();
+    let mut kept = Vec::new();
+    while let Some(argument) = arguments.next() {
+        let parts = argument.to_str().and_then(|text| parse::split(text).ok().flatten());
+        let flag = parts.and_then(|(name, _)| names::find(name));
+        let has_value = parts.is_some_and(|(_, value)| value.is_some());
+        let takes_next = !has_value && flag.is_some_and(|flag| !flag.kind.needs_equals_sign());
+        let value = if takes_next { arguments.next() } else { None };
+        let is_ours = flag.is_some_and(|flag| {
+            OURS.split_whitespace().any(|name| name == flag.name)
+                && !RESTRICTING.contains(&flag.name)
+        });
+        if !is_ours {
+            kept.push(argument);
+            kept.extend(value);
+        }
+    }
+    kept
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Config;
+
+    fn words(line: &str) -> Vec<OsString> {
+        line.split(' ').map(Into::into).collect()
+    }
+
+    #[test]
+    fn etcd_gets_all_flags_but_those_of_urd() {
+        let given = "--name --shards --shards 2 -takeover-after=5m --arbiter --pre-vote --data-dir=d --client-cert-allowed-cn a";
+        let expected = "--name --shards --pre-vote --data-dir=d --client-cert-allowed-cn a";
+        assert_eq!(arguments_of_etcd(words(given)), words(expected));
+        assert!(own_variables().any(|name| name == "ETCD_TAKEOVER_PASSWORD"));
+    }
+
+    #[test]
+    fn a_refused_flag_leaves_the_essential_ones() {
+        let given = words("--data-dir=d --proxy=on --takeover-after=5m --cert-file=c --key-file=k");
+        assert!(Config::load(given.clone(), []).is_err());
+        let config = Config::load_essential(given, []).expect("valid without --proxy");
+        assert_eq!(config.data_dir, PathBuf::from("d"));
+        assert_eq!(config.takeover.after, Some(Duration::from_secs(300)));
+        assert_eq!(config.tls.client.cert_file, Some("c".into()));
+    }
+}

@@ -1,0 +1,91 @@
+//! The checks of a member's report. Their texts change rarely, because each change is a write to the cluster.
+
+use urd_base::identity::Identity;
+use urd_base::takeover::Check;
+use urd_config::Config;
+use urd_proto::etcdserverpb::Member;
+use urd_store::View;
+
+use super::peers;
+use crate::server::data_dir::free_bytes;
+use crate::server::listeners::certificates::Certificates;
+use crate::server::start::{self, member_list};
+use crate::system::memory_limit;
+
+const MEGABYTE: u64 = 1_000_000;
+/// The memory that a conversion takes at most, whatever the size of the data.
+const CONVERSION_BYTES_MAX: u64 = 200 * MEGABYTE;
+const CONVERSION_BYTES_MIN: u64 = 30 * MEGABYTE;
+/// Free space that etcd needs for its log.
+const LOG_BYTES: u64 = 200 * MEGABYTE;
+
+/// Whether Urd would start with the member's flags on this machine.
+pub(super) fn flags(config: &Config, refusal: Option<&str>) -> Check {
+    let outcome = match refusal {
+        Some(refusal) => Err(refusal.to_owned()),
+        None if config.force_new_cluster => Err("remove --force-new-cluster".to_owned()),
+        None => match start::prepare_system(config) {
+            Ok(_) => Ok(format!("Urd accepts them, and will run on {}", urd_runtime::choice().io)),
+            Err(error) => Err(error.to_string()),
+        },
+    };
+    Check::new("flags", outcome)
+}
+
+/// Whether Urd loads the member's certificates, and accepts the one at its peer URLs as its peers will.
+pub(super) fn certificates(config: &Config, identity: Identity, members: &[Member]) -> Check {
+    let own = members.iter().find(|member| member.id == identity.member.0);
+    let urls =
+        own.map_or_else(|| config.initial_advertise_peer_urls.clone(), member_list::peer_urls);
+    let is_encrypted = config.has_encrypted_clients() || urls.iter().any(|url| url.is_encrypted());
+    let outcome = || {
+        Certificates::check(config).map_err(|error| error.to_string())?;
+        peers::program(config, urls)
+            .map_err(|it| format!("Urd cannot connect to the peer URL {it}"))?;
+        Ok(if is_encrypted { "Urd accepts them" } else { "none are used" }.to_owned())
+    };
+    Check::new("certificates", outcome())
+}
+
+/// Whether a conversion fits into the memory beside an etcd that uses `etcd_bytes`.
+pub(super) fn memory(config: &Config, etcd_bytes: u64, database_bytes: u64) -> Result<(), String> {
+    let needed = (CONVERSION_BYTES_MIN + 2 * database_bytes).min(CONVERSION_BYTES_MAX);
+    let limit = memory_limit::of(config.memory_limit);
+    if etcd_bytes + needed <= limit {
+        return Ok(());
+    }
+    Err(format!(
+        "the limit is {} MB, and the conversion needs {} MB beside etcd's: raise the limit",
+        limit / MEGABYTE,
+        needed.next_multiple_of(10 * MEGABYTE) / MEGABYTE
+    ))
+}
+
+/// Whether the disk has space for the data as etcd's files.
+pub(super) fn space_for_etcd(config: &Config, bytes_in_use: u64) -> Check {
+    // etcd's pages are not full.
+    let needed = (2 * bytes_in_use + LOG_BYTES).next_multiple_of(100 * MEGABYTE);
+    let outcome = match free_bytes(&config.data_dir) >= needed {
+        true => Ok("enough for etcd's files".to_owned()),
+        false => Err(format!("etcd's files need about {} MB: free some space", needed / MEGABYTE)),
+    };
+    Check::new("space", outcome)
+}
+
+/// Whether etcd `version` starts with the data in `view`.
+pub(super) fn data_for_etcd(view: &View, version: &str) -> Check {
+    let outcome = if view.mirror().is_some() {
+        Err("the cluster follows another one: finish that migration".to_owned())
+    } else if version.starts_with("3.6.") && view.v2_has_nodes() {
+        Err("etcd 3.6 does not start with keys of the v2 API: delete them".to_owned())
+    } else {
+        Ok("etcd can read them".to_owned())
+    };
+    Check::new("data", outcome)
+}
+
+/// The check that keeps a member from repeating a switch that has failed.
+pub(super) fn last_switch(failure: Option<&str>) -> Option<Check> {
+    let text = format!("{}; restart the member to try again", failure?);
+    Some(Check::new("last switch", Err(text)))
+}

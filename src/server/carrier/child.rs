@@ -1,0 +1,156 @@
+//! The carried etcd, as a child that gets this process's flags and signals, and dies with it.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::PathBuf;
+use std::process::{self, Command, ExitCode, ExitStatus};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::{env, fs};
+
+use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
+use signal_hook::iterator::{Handle, Signals};
+use urd_config::takeover::{arguments_of_etcd, own_variables};
+
+use crate::system::service_manager::ServiceManager;
+
+/// The variable that makes this binary become etcd. Its value is the parent's process id, a space, and etcd's path.
+const BECOME: &str = "_URD_BECOME_ETCD";
+const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
+
+/// The binary of the carried etcd.
+#[derive(Clone, Debug)]
+pub(super) struct Etcd {
+    pub(super) path: PathBuf,
+}
+
+impl Etcd {
+    pub(super) fn new(path: PathBuf) -> Self {
+        Self { path }
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new(&self.path);
+        command.arg0("etcd").args(arguments_of_etcd(env::args_os().skip(1)));
+        for variable in own_variables() {
+            command.env_remove(variable);
+        }
+        command
+    }
+
+    /// etcd's version, or why it cannot run with this process's flags.
+    pub(super) fn version(&self) -> Result<String, String> {
+        let path = self.path.display();
+        let output = self.command().arg("--version").output();
+        let output = output.map_err(|error| format!("cannot run {path}: {error}"))?;
+        let printed = String::from_utf8_lossy(&output.stdout);
+        match printed.lines().find_map(|line| line.strip_prefix("etcd Version: ")) {
+            Some(version) if !printed.contains("urd Version") => Ok(version.to_owned()),
+            _ => {
+                let complaint = String::from_utf8_lossy(&output.stderr);
+                let first = complaint.lines().next().unwrap_or("it does not print etcd's version");
+                Err(format!("{path} refuses to run: {first}"))
+            }
+        }
+    }
+
+    /// Starts etcd. Call it on the main thread, because the kernel kills the child when the calling thread ends.
+    pub(super) fn start(&self) -> io::Result<Child> {
+        fs::metadata(&self.path)?;
+        let mut signals = Signals::new([SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2])?;
+        let mut value = std::ffi::OsString::from(format!("{} ", process::id()));
+        value.push(&self.path);
+        let mut command = crate::system::process::again();
+        command.env(BECOME, value);
+        if env::var_os(NOTIFY_SOCKET).is_some() {
+            command.env(NOTIFY_SOCKET, relay_readiness()?);
+        }
+        let child =
+            Child { process: Arc::new(Mutex::new(command.spawn()?)), signals: signals.handle() };
+        let process = Arc::clone(&child.process);
+        urd_base::thread::spawn("urd-signals", move || {
+            for signal in signals.forever().filter_map(Signal::from_named_raw) {
+                let mut process = process.lock().unwrap_or_else(PoisonError::into_inner);
+                // The id of a child that has been reaped may belong to another process.
+                if matches!(process.try_wait(), Ok(None)) {
+                    kill_process(Pid::from_child(&process), signal).ok();
+                }
+            }
+        })?;
+        Ok(child)
+    }
+}
+
+/// Replaces this process by etcd, if a carrier has started it for that. Returns only otherwise, or with an error.
+///
+/// Only the child itself can ask the kernel for a signal at its parent's death. This second start of the binary does so without
+/// `unsafe` code between `fork` and `exec`.
+pub fn become_etcd_if_child() -> io::Result<()> {
+    let Some(value) = env::var_os(BECOME) else { return Ok(()) };
+    let value = value.to_string_lossy();
+    let (parent, path) = value.split_once(' ').unwrap_or_default();
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    if parent.parse() != Ok(Pid::as_raw(getppid())) {
+        return Err(io::Error::other("the process that carries etcd has ended"));
+    }
+    let error = Etcd::new(path.into()).command().env_remove(BECOME).exec();
+    Err(io::Error::new(error.kind(), format!("cannot run the carried etcd {path}: {error}")))
+}
+
+/// Returns a socket for etcd's notification that it is ready. systemd accepts that only from the process that it has started.
+fn relay_readiness() -> io::Result<impl AsRef<OsStr>> {
+    let name = format!("urd-carrier-{:x}", urd_base::random::unpredictable()?);
+    let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
+    urd_base::thread::spawn("urd-notify", move || {
+        if socket.recv(&mut [0; 64]).is_ok() {
+            ServiceManager::of_environment().ready("the carried etcd serves clients");
+        }
+    })?;
+    Ok(format!("@{name}"))
+}
+
+/// The running etcd.
+pub(super) struct Child {
+    process: Arc<Mutex<process::Child>>,
+    signals: Handle,
+}
+
+impl Child {
+    fn process(&self) -> std::sync::MutexGuard<'_, process::Child> {
+        self.process.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The exit code for this process, once etcd has ended.
+    pub(super) fn end(&self) -> Option<ExitCode> {
+        self.process().try_wait().ok().flatten().map(exit_code)
+    }
+
+    /// The bytes of memory that etcd uses, without its mapped files.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.process().id()));
+        let status = status.unwrap_or_default();
+        let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB"));
+        kib.and_then(|kib| kib.trim().parse::<u64>().ok()).unwrap_or(0) << 10
+    }
+
+    /// Kills etcd, and waits for its end. After SIGTERM, a leader would wait for seconds to transfer leadership.
+    pub(super) fn kill(self) -> io::Result<()> {
+        self.signals.close();
+        let mut process = self.process();
+        process.kill()?;
+        process.wait().map(drop)
+    }
+}
+
+/// After an orderly stop, etcd ends by the signal that it has received. Service managers count that as a success.
+fn exit_code(status: ExitStatus) -> ExitCode {
+    let code = match (status.code(), status.signal()) {
+        (Some(code), _) => code,
+        (None, Some(SIGINT | SIGTERM)) => 0,
+        (None, signal) => 128 + signal.unwrap_or(0),
+    };
+    ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX))
+}

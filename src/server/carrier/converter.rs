@@ -1,0 +1,173 @@
+//! Keeps a conversion of the running etcd's data going, within the member's memory and disk space.
+
+use std::time::{Duration, Instant};
+
+use urd_base::identity::Identity;
+use urd_base::ids::{ClusterId, MemberId, Revision};
+use urd_base::takeover::{Check, Report};
+use urd_config::Config;
+use urd_formats::etcd::wal::message::Owner;
+use urd_formats::etcd::{import, restore};
+use urd_proto::etcdserverpb::Member;
+
+use super::checks;
+use super::child::Child;
+use super::session::Local;
+use crate::server::data_dir::free_bytes;
+use crate::server::takeover::ahead::{Ahead, Progress};
+use crate::server::takeover::{self, back};
+
+/// Interval at which the members and the size of etcd's database are read.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// A conversion that has failed is repeated after this time, or once the disk has this much more free space.
+const RETRY_AFTER: Duration = Duration::from_secs(600);
+const RETRY_WITH_BYTES: u64 = 200 << 20;
+
+/// The facts that the main thread reads from the files of the running etcd.
+struct Look {
+    owner: Owner,
+    members: Vec<Member>,
+    database_bytes: u64,
+    at: Instant,
+}
+
+/// A conversion that has failed, or could not begin.
+struct Failure {
+    check: Check,
+    retry_at: Instant,
+    free_bytes: u64,
+}
+
+pub(super) struct Converter<'a> {
+    config: &'a Config,
+    /// The report with the checks that do not change.
+    report: Report,
+    spent: Revision,
+    look: Option<Look>,
+    ahead: Option<Ahead>,
+    failure: Option<Failure>,
+    has_made_space: bool,
+}
+
+impl<'a> Converter<'a> {
+    pub(super) fn new(config: &'a Config, report: Report) -> Self {
+        let spent = back::reverted_revision(&config.data_dir);
+        Self {
+            config,
+            report,
+            spent,
+            look: None,
+            ahead: None,
+            failure: None,
+            has_made_space: false,
+        }
+    }
+
+    pub(super) fn take_if_caught_up(&mut self) -> Option<Ahead> {
+        self.ahead.take_if(|ahead| ahead.has_caught_up())
+    }
+
+    /// Does a part of the work. `is_ordered` says whether the switch is near.
+    pub(super) fn step(&mut self, child: &Child, is_ordered: bool) -> Progress {
+        if self.look.as_ref().is_none_or(|look| look.at.elapsed() >= LOOK_INTERVAL) {
+            self.look_again();
+        }
+        let Some(look) = &self.look else { return Progress::Idle };
+        let free = free_bytes(&self.config.data_dir);
+        self.failure
+            .take_if(|it| Instant::now() >= it.retry_at || free > it.free_bytes + RETRY_WITH_BYTES);
+        if self.failure.is_some() {
+            return Progress::Idle;
+        }
+        if self.ahead.is_none()
+            && let Err(text) =
+                checks::memory(self.config, child.memory_bytes(), look.database_bytes)
+        {
+            self.fail("memory", text, 10 * LOOK_INTERVAL);
+            return Progress::Idle;
+        }
+        self.convert(look.owner, is_ordered).unwrap_or_else(|error| {
+            self.ahead = None;
+            let name =
+                if matches!(error, takeover::Error::NoSpace { .. }) { "space" } else { "data" };
+            self.fail(name, error.to_string(), RETRY_AFTER);
+            Progress::Idle
+        })
+    }
+
+    fn fail(&mut self, name: &str, text: String, pause: Duration) {
+        tracing::warn!(check = name, "this member cannot switch to Urd: {text}");
+        self.failure = Some(Failure {
+            check: Check::new(name, Err(text)),
+            retry_at: Instant::now() + pause,
+            free_bytes: free_bytes(&self.config.data_dir),
+        });
+    }
+
+    fn look_again(&mut self) {
+        let owner = match &self.look {
+            Some(look) => look.owner,
+            None => match takeover::owner(self.config) {
+                Some(owner) => owner,
+                None => return,
+            },
+        };
+        let look = Ahead::look(self.config, |database| {
+            Ok(Look {
+                owner,
+                members: restore::members(database)?.iter().map(import::record).collect(),
+                database_bytes: database.database_bytes(),
+                at: Instant::now(),
+            })
+        });
+        if look.is_some() {
+            self.look = look;
+        }
+    }
+
+    fn convert(&mut self, owner: Owner, is_ordered: bool) -> Result<Progress, takeover::Error> {
+        let ahead = match self.ahead.take() {
+            Some(ahead) => ahead,
+            None => Ahead::begin(self.config, owner)?,
+        };
+        let had_caught_up = ahead.has_caught_up();
+        let (ahead, progress) = ahead.step()?;
+        let ahead = self.ahead.insert(ahead);
+        if ahead.has_caught_up() && !had_caught_up {
+            tracing::info!(
+                revision = ahead.revision().0,
+                "converted etcd's data, and following its changes"
+            );
+        }
+        if is_ordered && !self.has_made_space {
+            ahead.make_space()?;
+            self.has_made_space = true;
+        }
+        // A merge may take seconds, and would delay the switch.
+        let job = ahead.run_job(!is_ordered)?;
+        Ok(if job == Progress::Busy { job } else { progress })
+    }
+
+    /// The state for the agent. `None` until etcd has written its files.
+    pub(super) fn local(&self, is_ordered: bool) -> Option<Local> {
+        let look = self.look.as_ref()?;
+        let mut report = self.report.clone();
+        match (&self.failure, &self.ahead) {
+            (Some(failure), _) => report.checks.push(failure.check.clone()),
+            (None, Some(ahead)) if ahead.has_caught_up() => report.checks.extend([
+                Check::new("memory", Ok("enough".to_owned())),
+                Check::new("space", Ok("enough".to_owned())),
+                Check::new("data", Ok("converted, and kept up to date".to_owned())),
+            ]),
+            (None, _) => {
+                report.checks.push(Check::new("data", Err("being converted: wait".to_owned())));
+            }
+        }
+        report.is_prepared = is_ordered && self.has_made_space;
+        let identity = Identity {
+            cluster: ClusterId(look.owner.cluster),
+            member: MemberId(look.owner.member),
+        };
+        Some(Local { identity, members: look.members.clone(), report, spent: self.spent })
+    }
+}

@@ -1,0 +1,137 @@
+//! A member that carries etcd: it runs that etcd until the cluster has an order to switch to Urd, and can switch back.
+//!
+//! So an image or a package can be rolled out member by member, although etcd and Urd exchange no raft message.
+//!
+//! 1. On etcd's data directory, the member runs etcd as its `child`, and converts the keys ahead (`with_etcd`).
+//! 2. An `agent`, which is a client of the cluster, publishes the member's `checks`, and reads the [order](urd_base::takeover).
+//! 3. After an order, each member reports that it is prepared. Once all have, each kills its etcd, and starts Urd in the same
+//!    process. The way back is alike (`with_urd`).
+//!
+//! # Why it is safe
+//!
+//! The switch of each member is a [take-over](super::takeover) or a revert, which is safe at any time and in any order. The steps
+//! above only make the pause short.
+//!
+//! # Members that are late
+//!
+//! A late member reads the order from the majority. If neither program has a majority, nobody can read it. The members that run
+//! etcd then join those that run Urd (`peers`), and all follow the order together.
+
+mod agent;
+mod checks;
+mod child;
+mod converter;
+mod peers;
+mod session;
+mod setup;
+mod with_etcd;
+mod with_urd;
+
+use std::env;
+use std::os::unix::process::CommandExt;
+use std::process::ExitCode;
+
+use urd_base::takeover::Program;
+use urd_config::Config;
+
+use self::child::Etcd;
+pub use self::child::become_etcd_if_child;
+pub use self::setup::Error;
+use self::setup::Setup;
+use self::with_etcd::Outcome;
+use super::data_dir::DataDir;
+use super::error::RunError;
+use super::start::{self, contents};
+use super::takeover;
+use crate::system::stop::Stop;
+use crate::system::{SystemError, process};
+
+/// The name of the carried etcd, beside this binary.
+const CARRIED: &str = "carried-etcd";
+/// The variable with the error of a switch, for the process that follows the failed one. That process does not try again.
+const FAILED: &str = "_URD_SWITCH_FAILED";
+
+/// A member that carries etcd.
+pub struct Carrier(Setup);
+
+impl Carrier {
+    /// `None` if the member carries no etcd.
+    pub fn of(config: &Config, refusal: Option<String>) -> Option<Self> {
+        let beside =
+            || Some(env::current_exe().ok()?.with_file_name(CARRIED)).filter(|it| it.exists());
+        let path = config.takeover.etcd.clone().or_else(beside)?;
+        let failure = env::var(FAILED).ok();
+        Some(Self(Setup {
+            config: contents::with_data_dir(config),
+            etcd: Etcd::new(path),
+            refusal,
+            failure,
+        }))
+    }
+
+    /// Runs etcd or Urd, and switches between them, until a signal or until the program ends.
+    pub fn run(mut self) -> Result<ExitCode, Error> {
+        let stop = Stop::on_signals().map_err(SystemError::Signals)?;
+        let mut ahead = None;
+        if let Some(lock) = self.lock_for_etcd(&stop)? {
+            match with_etcd::run(&self.0, &stop)? {
+                Outcome::Ended(code) => return Ok(code),
+                Outcome::Killed(converted) => ahead = Some(*converted),
+            }
+            drop(lock);
+        }
+        if let Some(refusal) = self.0.refusal.take() {
+            return Err(Error::Flags(refusal));
+        }
+        let takes_over = ahead.is_some();
+        let watch = with_urd::Watch::new(&self.0, &stop);
+        match start::run_with(&self.0.config, &stop, ahead, &|shared| watch.start(shared)) {
+            Err(error) if takes_over && self.has_data_of_etcd() => restart(&stop, Some(&error)),
+            Err(error) => Err(error.into()),
+            Ok(()) => match watch.switch() {
+                Some(switch) if !stop.is_signalled() => {
+                    let reverted = with_urd::revert(&self.0.config, switch);
+                    restart(&stop, reverted.as_ref().err().map(|error| error as _))
+                }
+                _ => Ok(ExitCode::SUCCESS),
+            },
+        }
+    }
+
+    /// Locks the data directory if the member has to run etcd.
+    fn lock_for_etcd(&mut self, stop: &Stop) -> Result<Option<DataDir>, RunError> {
+        let config = &mut self.0.config;
+        if !config.is_data_dir_given && !config.data_dir.exists() {
+            config.data_dir = format!("{}.etcd", config.name).into();
+        }
+        let data_dir = start::lock(config, stop)?;
+        takeover::finish_interrupted(config)?;
+        let program = if contents::is_of_etcd(config, &data_dir) {
+            Program::Etcd
+        } else if data_dir.is_of_earlier_release() || config.state_dir().exists() {
+            Program::Urd
+        } else {
+            peers::program_of_newcomer(config)
+        };
+        Ok((program == Program::Etcd).then_some(data_dir))
+    }
+
+    fn has_data_of_etcd(&self) -> bool {
+        DataDir::open(&self.0.config.data_dir)
+            .is_ok_and(|it| contents::is_of_etcd(&self.0.config, &it))
+    }
+}
+
+/// Replaces this process by a new one, which runs the program whose data it finds.
+fn restart(stop: &Stop, failure: Option<&dyn std::error::Error>) -> Result<ExitCode, Error> {
+    let mut command = process::again();
+    if let Some(error) = failure {
+        tracing::error!("the switch has failed, and the member goes on as before: {error}");
+        command.env(FAILED, error.to_string());
+    }
+    if stop.is_signalled() {
+        return Ok(ExitCode::SUCCESS);
+    }
+    process::wait_for_last_lines();
+    Err(Error::Restart(command.exec()))
+}

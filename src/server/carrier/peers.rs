@@ -1,0 +1,64 @@
+//! Finds out at their peer URLs which program the members run. That needs no login and no leader.
+
+use urd_base::takeover::Program;
+use urd_base::url::Url;
+use urd_config::Config;
+use urd_proto::etcdserverpb::Member;
+
+use crate::server::start::discovery::etcd::ask_versions;
+use crate::server::start::member_list::peer_urls;
+
+/// The program at the first of `urls` that responds, or why none does.
+pub(super) fn program(config: &Config, urls: Vec<Url>) -> Result<Program, String> {
+    let mut tls = config.tls.peer.clone();
+    tls.skip_server_verification |= config.tls.peer_auto && !tls.has_certificate();
+    let mut reasons = Vec::new();
+    for (url, versions) in ask_versions(urls, tls)? {
+        match versions {
+            Ok(versions) if versions.is_urd() => return Ok(Program::Urd),
+            Ok(_) => return Ok(Program::Etcd),
+            Err(reason) => reasons.push(format!("{url}: {reason}")),
+        }
+    }
+    Err(reasons.join("; "))
+}
+
+/// The program for a member without data: that of most other members. A new cluster begins with etcd, unless a flag for the first
+/// start needs Urd.
+pub(super) fn program_of_newcomer(config: &Config) -> Program {
+    let others = config.initial_cluster.members.iter().filter(|(name, _)| **name != config.name);
+    let count = Count::of(config, others.map(|(_, urls)| urls.clone()));
+    let needs_urd = config.auth.root_password_file.is_some()
+        || config.restore.is_some()
+        || config.migrate_from.is_some();
+    let prefers_urd = count.urd > 0 || needs_urd;
+    if prefers_urd && count.urd >= count.etcd { Program::Urd } else { Program::Etcd }
+}
+
+/// Whether a member that runs etcd should change to Urd without an order: a voter runs Urd, and too few run etcd for a majority.
+pub(super) fn is_urd_needed(config: &Config, members: &[Member]) -> bool {
+    let voters: Vec<_> = members.iter().filter(|member| !member.is_learner).collect();
+    let count = Count::of(config, voters.iter().map(|voter| peer_urls(voter)));
+    count.urd > 0 && count.etcd <= voters.len() / 2
+}
+
+/// The numbers of the members that respond as each program.
+#[derive(Default)]
+struct Count {
+    etcd: usize,
+    urd: usize,
+}
+
+impl Count {
+    fn of(config: &Config, members: impl Iterator<Item = Vec<Url>>) -> Self {
+        let mut count = Self::default();
+        for urls in members {
+            match program(config, urls) {
+                Ok(Program::Etcd) => count.etcd += 1,
+                Ok(Program::Urd) => count.urd += 1,
+                Err(_) => {}
+            }
+        }
+        count
+    }
+}

@@ -1,0 +1,40 @@
+//! The settings of a member that carries etcd, and its errors.
+
+use std::io;
+use std::path::PathBuf;
+
+use thiserror::Error;
+use urd_config::Config;
+
+use super::child::Etcd;
+use crate::server::error::RunError;
+use crate::system::SystemError;
+
+#[derive(Clone)]
+pub(super) struct Setup {
+    pub(super) config: Config,
+    pub(super) etcd: Etcd,
+    /// Why Urd refuses the member's flags. `config` has only the essential ones then.
+    pub(super) refusal: Option<String>,
+    /// The error of a switch that has failed in the previous process.
+    pub(super) failure: Option<String>,
+}
+
+#[derive(Debug, Error)]
+pub enum Error {
+    #[error(transparent)]
+    Run(#[from] RunError),
+    #[error("cannot run the carried etcd {}: {source}", path.display())]
+    Etcd { path: PathBuf, source: io::Error },
+    #[error("cannot restart: {0}; start this member again")]
+    Restart(io::Error),
+    /// The data directory is Urd's, and Urd refuses a flag.
+    #[error("{0}")]
+    Flags(String),
+}
+
+impl From<SystemError> for Error {
+    fn from(error: SystemError) -> Self {
+        Self::Run(error.into())
+    }
+}

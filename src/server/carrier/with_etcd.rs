@@ -1,0 +1,127 @@
+//! Runs the carried etcd until it ends, or until the switch to Urd. The main thread converts, and another runs the agent.
+
+use std::process::ExitCode;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use urd_base::takeover::{Check, Program, Report};
+use urd_config::Config;
+
+use super::agent::{Advice, Agent, GRACE, Switch};
+use super::converter::Converter;
+use super::session::Local;
+use super::setup::{Error, Setup};
+use super::{checks, peers};
+use crate::server::takeover;
+use crate::server::takeover::ahead::{Ahead, Progress};
+use crate::system::stop::{POLL_INTERVAL, Stop};
+
+/// Interval at which certificates are checked again after they have passed.
+const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(600);
+/// A member changes to Urd without an order after so many rounds in a row in which its peers need that.
+const ROUNDS_WITHOUT_MAJORITY: u32 = 2;
+
+pub(super) enum Outcome {
+    Ended(ExitCode),
+    /// etcd was killed for the switch to Urd.
+    Killed(Box<Ahead>),
+}
+
+/// The state that the two threads share.
+struct Shared {
+    /// `None` until etcd has written its files.
+    local: Option<Local>,
+    advice: Advice,
+}
+
+fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(super) fn run(setup: &Setup, stop: &Stop) -> Result<Outcome, Error> {
+    let config = &setup.config;
+    let failed = |source| Error::Etcd { path: setup.etcd.path.clone(), source };
+    let version = setup.etcd.version().unwrap_or_default();
+    let log_check = takeover::try_log(config, stop).map(|()| "Urd can replay it".to_owned());
+    if stop.is_set() {
+        return Ok(Outcome::Ended(ExitCode::SUCCESS));
+    }
+    tracing::info!(path = ?setup.etcd.path, version, "running the carried etcd until `urdctl takeover`");
+    let child = setup.etcd.start().map_err(failed)?;
+    let mut checks = vec![
+        checks::flags(config, setup.refusal.as_deref()),
+        Check::new("log", log_check.map_err(|error| error.to_string())),
+    ];
+    checks.extend(checks::last_switch(setup.failure.as_deref()));
+    for check in checks.iter().filter(|check| !check.has_passed) {
+        tracing::warn!(check = check.name, "this member cannot switch to Urd: {}", check.text);
+    }
+    let report = Report { runs: Program::Etcd, version, checks, is_prepared: false };
+
+    let shared = Arc::new(Mutex::new(Shared { local: None, advice: Advice::Stay }));
+    let advise = {
+        let (config, shared) = (config.clone(), Arc::clone(&shared));
+        move || advise(&config, &shared)
+    };
+    urd_base::thread::spawn("urd-takeover", advise).map_err(failed)?;
+    let mut converter = Converter::new(config, report);
+    loop {
+        if let Some(code) = child.end() {
+            return Ok(Outcome::Ended(code));
+        }
+        let advice = lock(&shared).advice;
+        if matches!(advice, Advice::Switch(_))
+            && !stop.is_set()
+            && let Some(ahead) = converter.take_if_caught_up()
+        {
+            tracing::info!("killing etcd to switch to Urd");
+            child.kill().map_err(failed)?;
+            return Ok(Outcome::Killed(Box::new(ahead)));
+        }
+        let is_ordered = matches!(advice, Advice::Prepare | Advice::Switch(_));
+        let progress = converter.step(&child, is_ordered);
+        lock(&shared).local = converter.local(is_ordered);
+        if progress == Progress::Idle {
+            sleep(if is_ordered { POLL_INTERVAL / 10 } else { POLL_INTERVAL });
+        }
+    }
+}
+
+/// Runs the agent until it advises the switch.
+fn advise(config: &Config, shared: &Mutex<Shared>) {
+    let mut agent = Agent::new(config);
+    let mut certificates: Option<(Check, Instant)> = None;
+    let mut rounds_without_majority = 0;
+    loop {
+        let Some(mut local) = lock(shared).local.clone() else {
+            sleep(POLL_INTERVAL);
+            continue;
+        };
+        certificates.take_if(|(check, at)| {
+            !check.has_passed || at.elapsed() >= CERTIFICATES_INTERVAL && !local.report.is_prepared
+        });
+        let (check, _) = certificates.get_or_insert_with(|| {
+            (checks::certificates(config, local.identity, &local.members), Instant::now())
+        });
+        local.report.checks.push(check.clone());
+        let mut advice = agent.round(&local);
+        let is_urd_needed = advice == Advice::Unknown
+            && local.report.is_ready()
+            && peers::is_urd_needed(config, &local.members);
+        rounds_without_majority = if is_urd_needed { rounds_without_majority + 1 } else { 0 };
+        if rounds_without_majority >= ROUNDS_WITHOUT_MAJORITY {
+            tracing::warn!("other members run Urd, and too few run etcd for a majority");
+            advice = Advice::Switch(Switch::default());
+        }
+        let is_switch = matches!(advice, Advice::Switch(_));
+        if is_switch {
+            sleep(GRACE);
+        }
+        lock(shared).advice = advice;
+        if is_switch {
+            return;
+        }
+        sleep(advice.pause());
+    }
+}

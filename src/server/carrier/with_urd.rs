@@ -1,0 +1,108 @@
+//! Runs the agent beside Urd, stops Urd after an order for etcd, and converts the data back.
+
+use std::sync::{Arc, OnceLock};
+use std::thread::sleep;
+
+use urd_base::ids::Revision;
+use urd_base::takeover::{Check, Program, Report};
+use urd_config::Config;
+
+use super::agent::{Advice, Agent, GRACE, Switch};
+use super::checks;
+use super::session::Local;
+use super::setup::Setup;
+use crate::server::shard::Shared;
+use crate::server::start;
+use crate::server::takeover::back::{self, Member, Options, Revert};
+use crate::system::stop::{POLL_INTERVAL, Stop};
+
+/// The text that failed probes show while the data are converted back.
+const STATUS: &str = "converting the data back for etcd";
+
+/// Waits for an order to switch back to etcd.
+#[derive(Clone)]
+pub(super) struct Watch {
+    setup: Setup,
+    stop: Stop,
+    switch: Arc<OnceLock<Switch>>,
+}
+
+impl Watch {
+    pub(super) fn new(setup: &Setup, stop: &Stop) -> Self {
+        Self { setup: setup.clone(), stop: stop.clone(), switch: Arc::default() }
+    }
+
+    pub(super) fn start(&self, shared: &Arc<Shared>) {
+        let watch = self.clone();
+        let shared = Arc::clone(shared);
+        if let Err(error) = urd_base::thread::spawn("urd-takeover", move || watch.run(&shared)) {
+            tracing::warn!(%error, "this member will not report to `urdctl takeover`");
+        }
+    }
+
+    /// The decision for which Urd has stopped, if any.
+    pub(super) fn switch(&self) -> Option<Switch> {
+        self.switch.get().copied()
+    }
+
+    fn run(&self, shared: &Shared) {
+        let config = &self.setup.config;
+        let version = self.setup.etcd.version();
+        let mut agent = Agent::new(config);
+        let mut advice = Advice::Stay;
+        while !self.stop.is_set() {
+            let local = self.local(shared, &version, advice == Advice::Prepare);
+            if local.members.is_empty() {
+                sleep(POLL_INTERVAL);
+                continue;
+            }
+            advice = agent.round(&local);
+            if let Advice::Switch(switch) = advice {
+                sleep(GRACE);
+                tracing::info!("stopping to switch back to etcd");
+                self.switch.get_or_init(|| switch);
+                // All members first end their clients' requests, and go on until each knows that its whole log is committed.
+                self.stop.request_drain();
+                sleep(config.election_timeout);
+                return self.stop.request();
+            }
+            sleep(advice.pause());
+        }
+    }
+
+    fn local(&self, shared: &Shared, version: &Result<String, String>, is_prepared: bool) -> Local {
+        let published = shared.published.load();
+        let view = &published.view;
+        let accepts = version.clone().map(|it| format!("the carried etcd {it} accepts them"));
+        let mut checks = vec![
+            Check::new("flags", accepts),
+            checks::space_for_etcd(&self.setup.config, published.sizes.bytes_in_use),
+            checks::data_for_etcd(view, version.as_deref().unwrap_or_default()),
+        ];
+        checks.extend(checks::last_switch(self.setup.failure.as_deref()));
+        let version = env!("CARGO_PKG_VERSION").to_owned();
+        Local {
+            identity: shared.identity,
+            members: view.members().iter().cloned().collect(),
+            report: Report { runs: Program::Urd, version, checks, is_prepared },
+            spent: Revision(0),
+        }
+    }
+}
+
+/// Converts the data of the stopped member back, unless its log has entries that only Urd can commit. It then runs Urd once more.
+pub(super) fn revert(config: &Config, switch: Switch) -> Result<(), back::Error> {
+    tracing::info!("{STATUS}");
+    let _probes = start::answer_probes(config, STATUS);
+    let (_lock, member) = Member::read(config)?;
+    // A leader of a later term has committed without this member, so it has all acknowledged writes.
+    let options = Options { has_v2: true, drops_uncommitted: switch.served > member.last_term() };
+    match Revert::new(&config.data_dir, config.wal_dir.as_deref()).run(member, options) {
+        Ok(kept) => tracing::info!(?kept, "the data directory is etcd's again"),
+        Err(back::Error::Uncommitted(index)) => {
+            tracing::warn!(index, "an entry may be uncommitted: starting Urd again to settle it");
+        }
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}

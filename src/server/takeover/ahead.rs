@@ -1,0 +1,194 @@
+//! Converts etcd's keys while etcd still runs, so that a take-over has only the newest changes and the log left.
+//!
+//! The files are in the take-over's build directory. They count only for the process that wrote them, whose child is that etcd.
+//! So they cannot be mistaken for the data of another history.
+
+use std::path::PathBuf;
+
+use futures_lite::future::block_on;
+use urd_base::ids::Revision;
+use urd_config::Config;
+use urd_engine::Wanted;
+use urd_formats::etcd::bolt::live;
+use urd_formats::etcd::bolt::read::Database;
+use urd_formats::etcd::conversion::{Conversion, Failure};
+use urd_formats::etcd::wal::message::Owner;
+use urd_formats::etcd::{self, import, restore};
+use urd_store::Store;
+use urd_store::load::Orphans;
+use urd_wal::disk::plain::PlainDisk;
+
+use super::error::Error;
+use super::files::Files;
+use crate::server::data_dir::free_bytes;
+use crate::server::start::new_member::{self, NewMember};
+
+/// The size of the pieces halves whenever etcd commits during a read, and grows back to this.
+const PIECE_BYTES_MAX: usize = 4 << 20;
+const PIECE_BYTES_MIN: usize = 4 << 10;
+/// Reading all leases may always take longer than etcd's commits. After so many attempts, only the take-over checks them.
+const LEASE_CHECKS_MAX: u32 = 100;
+/// Changes in memory at which a checkpoint begins, until the conversion has caught up.
+const UNWRITTEN_BYTES_MAX: u64 = 48 << 20;
+/// Changes in memory at which a checkpoint begins afterwards. The take-over writes this much while no member serves.
+const UNWRITTEN_BYTES_LATER_MAX: u64 = 8 << 20;
+/// Free space that the conversion leaves for etcd's log, and later for Urd's. A tenth of the database's size is added.
+const SPARE_BYTES: u64 = 256 << 20;
+
+/// The converted keys of an etcd that runs.
+pub struct Ahead {
+    files: Files,
+    owner: Owner,
+    member: NewMember,
+    disk: PlainDisk,
+    conversion: Conversion,
+    piece_bytes: usize,
+    /// Whether all keys have been added. Then only new changes are left.
+    has_caught_up: bool,
+    /// The number of reads that have included the leases.
+    lease_checks: u32,
+    /// The size of etcd's database at the last read.
+    database_bytes: u64,
+}
+
+/// The state of the conversion after a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// The next step can follow at once.
+    Busy,
+    /// The next step should wait for etcd.
+    Idle,
+}
+
+impl Ahead {
+    pub fn begin(config: &Config, owner: Owner) -> Result<Self, Error> {
+        Self::begin_with(
+            Files::new(&config.data_dir, config.wal_dir.as_deref()),
+            owner,
+            Orphans::default(),
+        )
+    }
+
+    fn begin_with(files: Files, owner: Owner, orphans: Orphans) -> Result<Self, Error> {
+        let member = files.begin_building(owner)?;
+        Ok(Self {
+            disk: member.disk()?,
+            files,
+            owner,
+            member,
+            conversion: Conversion::new(orphans),
+            piece_bytes: PIECE_BYTES_MIN,
+            has_caught_up: false,
+            lease_checks: 0,
+            database_bytes: 0,
+        })
+    }
+
+    pub fn has_caught_up(&self) -> bool {
+        self.has_caught_up
+    }
+
+    /// The revision up to which all changes are converted.
+    pub fn revision(&self) -> Revision {
+        self.conversion.complete()
+    }
+
+    /// Adds the next changes of etcd's database. The conversion begins again if a compaction has outdated it.
+    pub fn step(mut self) -> Result<(Self, Progress), Error> {
+        match self.add_piece() {
+            Ok(progress) => Ok((self, progress)),
+            Err(Failure::Invalid(error)) => Err(self.invalid(error)),
+            Err(Failure::Outdated(orphans)) => {
+                tracing::debug!("beginning the conversion of etcd's data again");
+                let Self { files, owner, member, .. } = self;
+                drop(member);
+                Ok((Self::begin_with(files, owner, orphans)?, Progress::Idle))
+            }
+        }
+    }
+
+    fn add_piece(&mut self) -> Result<Progress, Failure> {
+        let read = live::read(&self.database(), |database| {
+            let piece = self.conversion.read(database, self.piece_bytes)?;
+            let checks_leases =
+                piece.is_last && !self.has_caught_up && self.lease_checks < LEASE_CHECKS_MAX;
+            self.lease_checks += u32::from(checks_leases);
+            let contents = if checks_leases { Some(restore::contents(database)?) } else { None };
+            Ok((piece, contents, database.database_bytes()))
+        })?;
+        let Some((piece, contents, database_bytes)) = read else {
+            if self.piece_bytes == PIECE_BYTES_MIN {
+                return Ok(Progress::Idle);
+            }
+            self.piece_bytes /= 2;
+            return Ok(Progress::Busy);
+        };
+        self.piece_bytes = (2 * self.piece_bytes).min(PIECE_BYTES_MAX);
+        self.database_bytes = database_bytes;
+        self.conversion.add(&piece)?;
+        if let Some(contents) = contents {
+            self.conversion.check_leases(&contents)?;
+        }
+        self.has_caught_up |= piece.is_last;
+        Ok(if piece.is_last { Progress::Idle } else { Progress::Busy })
+    }
+
+    /// Runs the engine's next checkpoint, merge or compaction, if one is due. Only checkpoints run unless `has_time`.
+    pub fn run_job(&mut self, has_time: bool) -> Result<Progress, Error> {
+        let path = self.files.member.clone();
+        let spare = SPARE_BYTES + self.database_bytes / 10;
+        let free = free_bytes(&path);
+        if free < spare {
+            let free = free + self.conversion.engine().statistics().bytes;
+            return Err(Error::NoSpace {
+                path,
+                free,
+                needed: self.database_bytes.max(free) + spare,
+            });
+        }
+        let limit =
+            if self.has_caught_up { UNWRITTEN_BYTES_LATER_MAX } else { UNWRITTEN_BYTES_MAX };
+        let compacted = if has_time { self.conversion.compactable() } else { None };
+        let engine = self.conversion.engine();
+        let checkpoint = engine.statistics().unwritten_bytes >= limit;
+        let Some(job) = engine.next_job(Wanted { checkpoint, compacted, merges: has_time }) else {
+            return Ok(Progress::Idle);
+        };
+        engine.finish(block_on(job.run(&self.disk))).map_err(new_member::Error::from)?;
+        Ok(Progress::Busy)
+    }
+
+    /// Removes the large files of earlier take-overs and reverts now, while etcd still serves.
+    pub fn make_space(&self) -> Result<(), Error> {
+        Ok(self.files.remove_earlier_data()?)
+    }
+
+    /// Completes the store from the database of the stopped etcd. `None` if the conversion has to begin again.
+    pub(super) fn finish(self, source: &import::Source) -> Option<(NewMember, Store)> {
+        assert_eq!(self.owner, source.log.owner, "invariant: the data directory was locked");
+        match self.conversion.finish(&source.database) {
+            Ok(store) => Some((self.member, store)),
+            Err(failure) => {
+                let is_outdated = matches!(failure, Failure::Outdated(_));
+                tracing::warn!(is_outdated, "converting all of etcd's data again");
+                None
+            }
+        }
+    }
+
+    /// Reads from the database of the running etcd. `None` if that has to be repeated.
+    pub fn look<T>(
+        config: &Config,
+        read: impl FnOnce(&Database) -> Result<T, etcd::Error>,
+    ) -> Option<T> {
+        live::read(&urd_config::snap_dir(&config.data_dir).join("db"), read).ok().flatten()
+    }
+
+    fn database(&self) -> PathBuf {
+        self.files.snap().join("db")
+    }
+
+    fn invalid(&self, error: etcd::Error) -> Error {
+        import::Error::database(&self.database(), error).into()
+    }
+}
