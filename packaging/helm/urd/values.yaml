@@ -1,6 +1,6 @@
 # docs/kubernetes.md describes the chart.
 
-# 1, 3 or 5. A running cluster takes any other number up to 5.
+# 1, 3, 5 or 7. A running cluster takes any other number up to 7.
 members: 3
 # Removes members before their pods. Helm does that by itself. With Argo CD, set it for a sync that lowers `members`.
 removeMembersFirst: false
@@ -24,6 +24,8 @@ global:
   # Replaces the registry in image.repository.
   imageRegistry: ""
   imagePullSecrets: []
+  # The class of a new StatefulSet's claims if storage.className is empty.
+  defaultStorageClass: ""
 
 backup:
   # s3://BUCKET/PREFIX, with ?endpoint=URL for another server than AWS.
@@ -32,6 +34,10 @@ backup:
   secret: ""
   # The public key of age, age1...
   recipient: ""
+  # In place of a bucket: an existing claim that all members can mount (ReadWriteMany). Each has a directory on it, without encryption.
+  claim: ""
+  # The pod whose directory on that claim is verified and restored. The first pod if empty.
+  pod: ""
   # When a CronJob restores the backup and compares it with the cluster. Never if empty.
   verifySchedule: "17 3 * * *"
 
@@ -40,8 +46,10 @@ restore: ""
 
 # Each Secret has tls.crt, tls.key and ca.crt, as cert-manager writes them.
 tls:
-  # For clients and between members. It cannot be changed after the installation.
+  # For clients and between members. Between members, it cannot be changed after the installation.
   enabled: true
+  # Limits TLS to `clients` or to `members`.
+  only: ""
   # The members' certificate for clients. The chart makes one if this is empty.
   serverSecret: ""
   # The members' certificate for each other. Its CA must sign nothing else. The chart makes one if this is empty.
@@ -71,20 +79,32 @@ service:
   # ClusterIP, NodePort or LoadBalancer.
   type: ClusterIP
   annotations: {}
+  # The port of this Service. The pods keep 2379.
+  port: 2379
   # The port on the nodes. Kubernetes chooses one if this is 0.
   nodePort: 0
   # The networks that reach the load balancer. All if empty.
   loadBalancerSourceRanges: []
+  # clusterIP, externalTrafficPolicy, loadBalancerClass, sessionAffinity and sessionAffinityConfig.
+  extraSpec: {}
 
 storage:
   size: 10Gi
   # The cluster's default class if empty.
   className: ""
+  # For the claims. The selector chooses among existing volumes.
+  labels: {}
+  annotations: {}
+  selector: {}
+  # As `persistentVolumeClaimRetentionPolicy` of a StatefulSet. By default, claims stay.
+  retentionPolicy: {}
 
 monitoring:
   # A PodMonitor and a PrometheusRule. They need the Prometheus Operator.
   podMonitor: false
   alerts: false
+  # `interval`, `scrapeTimeout` and `metricRelabelings` of the PodMonitor.
+  scrape: {}
   # A ConfigMap with the label grafana_dashboard, for Grafana's sidecar.
   dashboard: false
   # Labels by which Prometheus selects the PodMonitor and the PrometheusRule.
@@ -120,6 +140,8 @@ networkPolicy:
   # The sources that reach the client port, and the metrics' port, as `from` in a NetworkPolicy. All if empty.
   clients: []
   metrics: []
+  # Rules as `egress` in a NetworkPolicy. With any, members reach only these, each other and DNS. Remember the bucket.
+  egress: []
 
 resources:
   requests: { cpu: 500m, memory: 1Gi }
@@ -132,11 +154,25 @@ zoneSpread: preferred
 nodeSelector: {}
 # As `affinity.nodeAffinity` of a pod.
 nodeAffinity: {}
+# As in `affinity` of a pod, for the members. The chart adds the term of antiAffinity.
+podAffinity: {}
+podAntiAffinity: {}
 tolerations: []
 topologySpreadConstraints: []
 priorityClassName: ""
 podLabels: {}
 podAnnotations: {}
+# For all pods: schedulerName, runtimeClassName, hostAliases, dnsConfig, dnsPolicy and shareProcessNamespace.
+extraPodSpec: {}
+
+# Fields that replace those of the chart's probes, such as periodSeconds or exec.
+startupProbe: {}
+livenessProbe: {}
+readinessProbe: {}
+# Time for a member to transfer its leadership and write a checkpoint.
+terminationGracePeriodSeconds: 60
+# As in a StatefulSet. By default, members restart one by one.
+updateStrategy: {}
 
 # On OpenShift the chart leaves out the user and the groups.
 podSecurityContext:
@@ -147,6 +183,8 @@ podSecurityContext:
   fsGroupChangePolicy: OnRootMismatch
   # This profile forbids io_uring, so members use epoll. With Unconfined they use io_uring.
   seccompProfile: { type: RuntimeDefault }
+# Fields that replace those of the chart's containers, which have a read-only root, no capabilities and no privilege escalation.
+containerSecurityContext: {}
 
 # Name of the StatefulSet and prefix of all other names. If empty, the release's name, with -urd unless it contains urd.
 fullnameOverride: ""

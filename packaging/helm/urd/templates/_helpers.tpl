@@ -41,8 +41,26 @@ labels: {{ merge $own ($values.podLabels | default dict) ($values.commonLabels |
 annotations: {{ merge dict (ternary $values.podAnnotations dict $isMember | default dict) ($values.commonAnnotations | default dict) | toJson }}
 {{- end -}}
 
+{{/* "true" if clients use TLS. */}}
+{{- define "urd.serverTls" -}}
+{{- if and .Values.tls.enabled (ne (.Values.tls.only | default "") "members") }}true{{ end -}}
+{{- end -}}
+
+{{/* "true" if members use TLS with each other. */}}
+{{- define "urd.peerTls" -}}
+{{- if and .Values.tls.enabled (ne (.Values.tls.only | default "") "clients") }}true{{ end -}}
+{{- end -}}
+
 {{- define "urd.scheme" -}}
-{{- ternary "https" "http" .Values.tls.enabled -}}
+http{{ if include "urd.serverTls" . }}s{{ end }}
+{{- end -}}
+
+{{- define "urd.peerScheme" -}}
+http{{ if include "urd.peerTls" . }}s{{ end }}
+{{- end -}}
+
+{{- define "urd.servicePort" -}}
+{{- (.Values.service).port | default 2379 | int -}}
 {{- end -}}
 
 {{/* A member's host name is its pod's name, a dot, and this domain. */}}
@@ -51,7 +69,7 @@ annotations: {{ merge dict (ternary $values.podAnnotations dict $isMember | defa
 {{- end -}}
 
 {{- define "urd.endpoint" -}}
-{{- include "urd.scheme" . }}://{{ include "urd.name" . }}-client.{{ .Release.Namespace }}.svc:2379
+{{- include "urd.scheme" . }}://{{ include "urd.name" . }}-client.{{ .Release.Namespace }}.svc:{{ include "urd.servicePort" . }}
 {{- end -}}
 
 {{/* The number of members before this upgrade. 0 at an installation, and where Helm cannot read objects. */}}
@@ -89,7 +107,7 @@ annotations: {{ merge dict (ternary $values.podAnnotations dict $isMember | defa
 {{- define "urd.initialCluster" -}}
 {{- range $index := until (int .Values.members) -}}
 {{- $pod := printf "%s-%d" (include "urd.name" $) $index -}}
-{{- if $index }},{{ end }}{{ $pod }}={{ include "urd.scheme" $ }}://{{ $pod }}.{{ include "urd.domain" $ }}:2380
+{{- if $index }},{{ end }}{{ $pod }}={{ include "urd.peerScheme" $ }}://{{ $pod }}.{{ include "urd.domain" $ }}:2380
 {{- end -}}
 {{- end -}}
 
@@ -129,6 +147,9 @@ tolerations: {{ toJson .Values.tolerations }}
 {{- with .Values.priorityClassName }}
 priorityClassName: {{ quote . }}
 {{- end }}
+{{- with .Values.extraPodSpec }}
+{{ toYaml . }}
+{{- end }}
 {{- with concat .Values.image.pullSecrets ((.Values.global).imagePullSecrets | default list) }}
 imagePullSecrets:
   {{- range . }}
@@ -150,15 +171,43 @@ imagePullSecrets:
 image: {{ include "urd.image" . | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities: { drop: [ALL] }
+{{- $own := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
+securityContext: {{ mergeOverwrite $own (.Values.containerSecurityContext | default dict) | toJson }}
+{{- end -}}
+
+{{/* A probe as JSON. The argument is a list: the user's fields, the path, and the chart's other fields. */}}
+{{- define "urd.probe" -}}
+{{- $given := first . | default dict -}}
+{{- $own := last . -}}
+{{- if not (pick $given "exec" "tcpSocket" "grpc") -}}
+{{- $own = set $own "httpGet" (dict "path" (index . 1) "port" "metrics") -}}
+{{- end -}}
+{{- mergeOverwrite $own $given | toJson -}}
+{{- end -}}
+
+{{/* The class of the claims, or nothing for the default class. A parent chart's default does not change an existing StatefulSet. */}}
+{{- define "urd.storageClass" -}}
+{{- $class := (.Values.global).defaultStorageClass | default "" -}}
+{{- if $class -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "urd.name" .) -}}
+{{- $class = (first .spec.volumeClaimTemplates).spec.storageClassName | default "" -}}
+{{- end -}}
+{{- end -}}
+{{- .Values.storage.className | default $class -}}
+{{- end -}}
+
+{{/* The archive that is verified and restored, or nothing without backups. */}}
+{{- define "urd.archive" -}}
+{{- if (.Values.backup).claim -}}
+/var/lib/urd-backup/{{ .Values.backup.pod | default (print (include "urd.name" .) "-0") }}
+{{- else -}}
+{{- (.Values.backup).bucket | default "" -}}
+{{- end -}}
 {{- end -}}
 
 {{/* Variables that make urdctl a client with all rights. */}}
 {{- define "urd.clientEnv" -}}
-{{- if .Values.tls.enabled }}
+{{- if include "urd.serverTls" . }}
 - { name: ETCDCTL_CACERT, value: /etc/urd/server/ca.crt }
 {{- end }}
 {{- if .Values.tls.clientSecret }}
@@ -176,7 +225,7 @@ securityContext:
 {{/* The volumes of urd.clientEnv, and a temporary directory. 288 is the mode 0440. */}}
 {{- define "urd.clientVolumes" -}}
 - { name: tmp, emptyDir: {} }
-{{- if .Values.tls.enabled }}
+{{- if include "urd.serverTls" . }}
 - { name: server, secret: { secretName: {{ include "urd.serverSecret" . | quote }}, defaultMode: 288 } }
 {{- end }}
 {{- with .Values.tls.clientSecret }}
@@ -186,7 +235,7 @@ securityContext:
 
 {{- define "urd.clientMounts" -}}
 - { name: tmp, mountPath: /tmp }
-{{- if .Values.tls.enabled }}
+{{- if include "urd.serverTls" . }}
 - { name: server, mountPath: /etc/urd/server, readOnly: true }
 {{- end }}
 {{- if .Values.tls.clientSecret }}
@@ -194,14 +243,20 @@ securityContext:
 {{- end }}
 {{- end -}}
 
-{{/* The volumes of all pods that use the bucket. */}}
+{{/* The volumes of all pods that use the backup. */}}
 {{- define "urd.backupVolumes" -}}
+{{- with (.Values.backup).claim }}
+- { name: archive, persistentVolumeClaim: { claimName: {{ quote . }} } }
+{{- end }}
 {{- with (.Values.backup).secret }}
 - { name: backup, secret: { secretName: {{ quote . }}, defaultMode: 288 } }
 {{- end }}
 {{- end -}}
 
 {{- define "urd.backupMounts" -}}
+{{- if (.Values.backup).claim }}
+- { name: archive, mountPath: /var/lib/urd-backup }
+{{- end }}
 {{- if (.Values.backup).secret }}
 - { name: backup, mountPath: /etc/urd/backup, readOnly: true }
 {{- end }}

@@ -7,7 +7,7 @@ metadata:
   {{- include "urd.metadata" (list . "-self-signed") | nindent 2 }}
 spec: { selfSigned: {} }
 {{- range $use := list "server" "peer" }}
-{{- if not (get $.Values.tls (print $use "Secret")) }}
+{{- if and (include (print "urd." $use "Tls") $) (not (get $.Values.tls (print $use "Secret"))) }}
 {{- $issuer := ternary $.Values.tls.certManager.issuerRef dict (eq $use "server") }}
 {{- if not $issuer }}
 {{- $issuer = dict "name" (print $name "-" $use) }}

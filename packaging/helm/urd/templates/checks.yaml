@@ -4,17 +4,26 @@
 {{- $isNew := eq .Values.initialClusterState "new" }}
 {{- $before := include "urd.membersBefore" . | int }}
 {{- $backup := .Values.backup | default dict }}
+{{- $archive := include "urd.archive" . }}
+{{- $isOnDelete := eq ((.Values.updateStrategy).type | default "") "OnDelete" }}
 {{- $restore := .Values.restore | default "" | toString }}
 
 {{- if not (regexMatch "^[a-z]([a-z0-9-]{0,50}[a-z0-9])?$" $name) }}
 {{- fail (printf "%s is no name for a StatefulSet and its Service: set fullnameOverride to at most 52 of a-z, 0-9 and -, beginning with a letter" $name) }}
 {{- end }}
-{{- if and $isNew (not $before) (not (has $members (list 1 3 5))) }}
-{{- fail (printf "members is %d, but a new cluster has 1, 3 or 5" $members) }}
+{{- if and $isNew (not $before) (not (has $members (list 1 3 5 7))) }}
+{{- fail (printf "members is %d, but a new cluster has 1, 3, 5 or 7" $members) }}
 {{- end }}
-{{- range $key := list "serverSecret" "peerSecret" "clientSecret" "extraNames" }}
+{{- range $key := list "serverSecret" "peerSecret" "clientSecret" "extraNames" "only" }}
 {{- if and (get $.Values.tls $key) (not $.Values.tls.enabled) }}
 {{- fail (printf "tls.%s needs tls.enabled=true" $key) }}
+{{- end }}
+{{- end }}
+{{- $serverTls := include "urd.serverTls" . }}
+{{- $peerTls := include "urd.peerTls" . }}
+{{- range $key, $isUsed := dict "serverSecret" $serverTls "clientSecret" $serverTls "extraNames" $serverTls "peerSecret" $peerTls }}
+{{- if and (get $.Values.tls $key) (not $isUsed) }}
+{{- fail (printf "tls.%s has no effect with tls.only=%s" $key $.Values.tls.only) }}
 {{- end }}
 {{- end }}
 {{- if and .Values.tls.clientSecret (not .Values.tls.serverSecret) }}
@@ -36,12 +45,12 @@
 {{- end }}
 {{- end }}
 {{- $changes := and $before (ne $before $members) }}
-{{- if and (include "urd.isImageOld" .) (or .Values.survivor $restore $backup.bucket .Values.removeMembersFirst (and $changes $isNew)) }}
+{{- if and (include "urd.isImageOld" .) (or .Values.survivor $restore $archive .Values.removeMembersFirst (and $changes $isNew)) }}
 {{- fail (printf "backup, restore, survivor and a change of members need 0.3.0 or later, but image.tag is %s" .Values.image.tag) }}
 {{- end }}
 {{- with lookup "v1" "ConfigMap" .Release.Namespace (print $name "-cluster") }}
-{{- if ne (contains "=https://" .data.ETCD_INITIAL_CLUSTER) $.Values.tls.enabled }}
-{{- fail "tls.enabled cannot be changed, because the members have stored their peer URLs" }}
+{{- if ne (contains "=https://" .data.ETCD_INITIAL_CLUSTER) (not (empty $peerTls)) }}
+{{- fail "tls.enabled and tls.only cannot change TLS between the members, because they have stored their peer URLs" }}
 {{- end }}
 {{- end }}
 
@@ -50,25 +59,42 @@
 {{- $units := "[KMGT]i?$" }}
 {{- $size := $claim.resources.requests.storage }}
 {{- $isOtherSize := and (eq (regexFind $units $size) (regexFind $units $.Values.storage.size)) (ne $size $.Values.storage.size) }}
-{{- if or $isOtherSize (ne ($claim.storageClassName | default "") $.Values.storage.className) }}
+{{- if or $isOtherSize (ne ($claim.storageClassName | default "") (include "urd.storageClass" $)) }}
 {{- fail (printf "Kubernetes cannot change the storage of a StatefulSet: enlarge the claims, run `kubectl delete statefulset %s --cascade=orphan`, and upgrade again" $name) }}
+{{- end }}
+{{- /* Server-side apply keeps the stored default of rollingUpdate, which Kubernetes refuses with OnDelete. */}}
+{{- if and $isOnDelete (.spec.updateStrategy).rollingUpdate }}
+{{- fail (printf "to change updateStrategy.type to OnDelete, run `kubectl delete statefulset %s --cascade=orphan`, and upgrade again" $name) }}
+{{- end }}
+{{- $metadata := (first .spec.volumeClaimTemplates).metadata }}
+{{- range $key, $found := dict "labels" $metadata.labels "annotations" $metadata.annotations "selector" $claim.selector }}
+{{- if ne ($found | default dict | toJson) (get $.Values.storage $key | default dict | toJson) }}
+{{- fail (printf "Kubernetes cannot change storage.%s of a StatefulSet: run `kubectl delete statefulset %s --cascade=orphan`, and upgrade again. Only new claims get the change" $key $name) }}
+{{- end }}
 {{- end }}
 {{- end }}
 
 {{- $certManager := .Values.tls.certManager | default dict }}
-{{- if and $certManager.enabled (or (not .Values.tls.enabled) (and .Values.tls.serverSecret .Values.tls.peerSecret)) }}
+{{- $needsServer := and $serverTls (not .Values.tls.serverSecret) }}
+{{- if and $certManager.enabled (not $needsServer) (or (not $peerTls) .Values.tls.peerSecret) }}
 {{- fail "tls.certManager.enabled has no certificate to make: it needs tls.enabled, and no tls.serverSecret or no tls.peerSecret" }}
 {{- end }}
-{{- if and $certManager.issuerRef (or (not $certManager.enabled) .Values.tls.serverSecret) }}
-{{- fail "tls.certManager.issuerRef needs tls.certManager.enabled=true, and no tls.serverSecret" }}
+{{- if and $certManager.issuerRef (or (not $certManager.enabled) (not $needsServer)) }}
+{{- fail "tls.certManager.issuerRef needs tls.certManager.enabled=true, TLS for clients, and no tls.serverSecret" }}
 {{- end }}
 
-{{- with .Values.survivor }}
-{{- if not (regexMatch (printf "^%s-[0-%d]$" $name (sub $members 1)) .) }}
-{{- fail (printf "survivor is %s, but the pods are %s-0 to %s-%d" . $name $name (sub $members 1)) }}
+{{- range $key, $pod := dict "survivor" .Values.survivor "backup.pod" $backup.pod }}
+{{- if and $pod (not (regexMatch (printf "^%s-[0-%d]$" $name (sub $members 1)) $pod)) }}
+{{- fail (printf "%s is %s, but the pods are %s-0 to %s-%d" $key $pod $name $name (sub $members 1)) }}
 {{- end }}
 {{- end }}
 
+{{- if and $backup.claim $backup.bucket }}
+{{- fail "a member has one archive: set backup.bucket or backup.claim" }}
+{{- end }}
+{{- if and $backup.pod (not $backup.claim) }}
+{{- fail "backup.pod needs backup.claim" }}
+{{- end }}
 {{- range $key := list "secret" "recipient" }}
 {{- if and (get $backup $key) (not $backup.bucket) }}
 {{- fail (printf "backup.%s needs backup.bucket" $key) }}
@@ -92,8 +118,8 @@
 {{- if not .Values.extraVolumeMounts }}
 {{- fail (printf "restore names the snapshot %s, so extraVolumes and extraVolumeMounts must bring it into the pods" $restore) }}
 {{- end }}
-{{- else if and $restore (not $backup.bucket) }}
-{{- fail "restore needs backup.bucket, unless it is the absolute path of a snapshot" }}
+{{- else if and $restore (not $archive) }}
+{{- fail "restore needs backup.bucket or backup.claim, unless it is the absolute path of a snapshot" }}
 {{- else if and $restore (not (regexMatch "^(newest|[0-9.e+]+|[0-9]{4}-[0-9-]{5}T.*)$" $restore)) }}
 {{- fail (printf "restore is %s: write newest, a revision, a time like 2026-03-01T12:00:00Z, or the absolute path of a snapshot" $restore) }}
 {{- end }}
@@ -108,10 +134,16 @@
 {{- if and (.Values.serviceAccount).name (.Values.serviceAccount).annotations }}
 {{- fail "serviceAccount.annotations has no effect with serviceAccount.name: annotate that account" }}
 {{- end }}
-{{- range $key := list "clients" "metrics" }}
+{{- range $key := list "clients" "metrics" "egress" }}
 {{- if and (get ($.Values.networkPolicy | default dict) $key) (not $.Values.networkPolicy.enabled) }}
 {{- fail (printf "networkPolicy.%s needs networkPolicy.enabled=true" $key) }}
 {{- end }}
+{{- end }}
+{{- if and .Values.monitoring.scrape (not .Values.monitoring.podMonitor) }}
+{{- fail "monitoring.scrape needs monitoring.podMonitor=true" }}
+{{- end }}
+{{- if and (.Values.updateStrategy).rollingUpdate $isOnDelete }}
+{{- fail "updateStrategy.rollingUpdate has no effect with the type OnDelete" }}
 {{- end }}
 {{- if and .Values.topologySpreadConstraints (eq (.Values.zoneSpread | default "") "required") }}
 {{- fail "zoneSpread has no effect with topologySpreadConstraints: add the zones there" }}

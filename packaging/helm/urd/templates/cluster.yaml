@@ -14,7 +14,7 @@ data:
   {{- if hasPrefix "/" $restore }}
   ETCD_RESTORE_FROM: {{ quote $restore }}
   {{- else if $restore }}
-  ETCD_RESTORE_FROM: {{ quote (.Values.backup).bucket }}
+  ETCD_RESTORE_FROM: {{ include "urd.archive" . | quote }}
   {{- if (.Values.backup).recipient }}
   ETCD_RESTORE_IDENTITY: /etc/urd/backup/identity
   {{- end }}

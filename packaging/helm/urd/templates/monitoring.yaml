@@ -10,6 +10,9 @@ spec:
       {{- include "urd.selector" . | nindent 6 }}
   podMetricsEndpoints:
     - port: metrics
+      {{- with .Values.monitoring.scrape }}
+      {{- toYaml . | nindent 6 }}
+      {{- end }}
       relabelings:
         - { action: replace, targetLabel: job, replacement: {{ include "urd.job" . | quote }} }
         # A pod keeps its name, but not its address.
@@ -25,7 +28,7 @@ metadata:
 spec:
   groups:
     {{- required "the chart's alerts.yaml has no rules" $rules.groups | toYaml | nindent 4 }}
-    {{- if and (.Values.backup).bucket (.Values.backup).verifySchedule }}
+    {{- if and (include "urd.archive" .) (.Values.backup).verifySchedule }}
     {{- $cronJob := printf "{namespace=%q,cronjob=\"%s-verify\"}" .Release.Namespace (include "urd.name" .) }}
     # These metrics are those of kube-state-metrics.
     - name: urd-backup

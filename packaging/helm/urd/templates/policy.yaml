@@ -7,7 +7,14 @@ spec:
   podSelector:
     matchLabels:
       {{- include "urd.selector" . | nindent 6 }}
-  policyTypes: [Ingress]
+  policyTypes: [Ingress{{ if .Values.networkPolicy.egress }}, Egress{{ end }}]
+  {{- with .Values.networkPolicy.egress }}
+  egress:
+    - ports: [{ port: 53, protocol: UDP }, { port: 53, protocol: TCP }]
+    - to:
+        - podSelector: { matchLabels: {{ include "urd.selector" $ | fromYaml | toJson }} }
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
   ingress:
     - ports: [{ port: peer }]
       from:

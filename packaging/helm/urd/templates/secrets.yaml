@@ -5,7 +5,7 @@
 
 {{- /* Each certificate has a separate CA, whose key is not kept. So no client's certificate opens the peer port. */}}
 {{- range $use := list "peer" "server" }}
-{{- if and $.Values.tls.enabled (not (get $.Values.tls (print $use "Secret"))) (not ($.Values.tls.certManager).enabled) }}
+{{- if and (include (print "urd." $use "Tls") $) (not (get $.Values.tls (print $use "Secret"))) (not ($.Values.tls.certManager).enabled) }}
 {{- $names := include "urd.hosts" (list $ $use) | fromJsonArray }}
 ---
 apiVersion: v1

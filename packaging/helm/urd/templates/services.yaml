@@ -19,10 +19,13 @@ metadata:
   {{- include "urd.metadata" (list . "-client" (.Values.service).annotations) | nindent 2 }}
 spec:
   type: {{ (.Values.service).type | default "ClusterIP" }}
+  {{- with (.Values.service).extraSpec }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
   {{- with (.Values.service).loadBalancerSourceRanges }}
   loadBalancerSourceRanges: {{ toJson . }}
   {{- end }}
   selector:
     {{- include "urd.selector" . | nindent 4 }}
   ports:
-    - { name: client, port: 2379{{ with (.Values.service).nodePort }}, nodePort: {{ int . }}{{ end }} }
+    - { name: client, port: {{ include "urd.servicePort" . }}, targetPort: 2379{{ with (.Values.service).nodePort }}, nodePort: {{ int . }}{{ end }} }

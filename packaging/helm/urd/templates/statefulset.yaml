@@ -1,5 +1,6 @@
 {{- $scheme := include "urd.scheme" . }}
-{{- $own := print $scheme "://$(POD_NAME)." (include "urd.domain" .) }}
+{{- $peerScheme := include "urd.peerScheme" . }}
+{{- $host := print "$(POD_NAME)." (include "urd.domain" .) }}
 {{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "urd.selector" . | fromYaml)) }}
 {{- $zoneSpread := .Values.zoneSpread | default "preferred" }}
 apiVersion: apps/v1
@@ -11,6 +12,12 @@ spec:
   replicas: {{ int .Values.members }}
   # One member alone is never ready, so the next one must not wait for it.
   podManagementPolicy: Parallel
+  {{- with .Values.updateStrategy }}
+  updateStrategy: {{ toJson . }}
+  {{- end }}
+  {{- with .Values.storage.retentionPolicy }}
+  persistentVolumeClaimRetentionPolicy: {{ toJson . }}
+  {{- end }}
   selector:
     matchLabels:
       {{- include "urd.selector" . | nindent 6 }}
@@ -24,12 +31,14 @@ spec:
         {{- with .Values.nodeAffinity }}
         nodeAffinity: {{ toJson . }}
         {{- end }}
+        {{- with .Values.podAffinity }}
+        podAffinity: {{ toJson . }}
+        {{- end }}
         podAntiAffinity:
-          {{- if eq .Values.antiAffinity "required" }}
-          requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $apart }}]
-          {{- else }}
-          preferredDuringSchedulingIgnoredDuringExecution: [{ weight: 100, podAffinityTerm: {{ toJson $apart }} }]
-          {{- end }}
+          {{- $terms := deepCopy (.Values.podAntiAffinity | default dict) }}
+          {{- $key := print .Values.antiAffinity "DuringSchedulingIgnoredDuringExecution" }}
+          {{- $term := ternary $apart (dict "weight" 100 "podAffinityTerm" $apart) (eq .Values.antiAffinity "required") }}
+          {{- set $terms $key (prepend (get $terms $key | default list) $term) | toYaml | nindent 10 }}
       {{- if or .Values.topologySpreadConstraints (eq $zoneSpread "none") }}
       topologySpreadConstraints: {{ toJson .Values.topologySpreadConstraints }}
       {{- else }}
@@ -39,8 +48,7 @@ spec:
           whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (eq $zoneSpread "required") }}
           labelSelector: {{ toJson $apart.labelSelector }}
       {{- end }}
-      # A member transfers its leadership and writes a checkpoint.
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 60 | int }}
       {{- with .Values.initContainers }}
       initContainers: {{ toJson . }}
       {{- end }}
@@ -52,14 +60,16 @@ spec:
             - --name=$(POD_NAME)
             - --data-dir=/var/lib/urd/data
             - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
-            - --listen-peer-urls={{ $scheme }}://0.0.0.0:2380
+            - --listen-peer-urls={{ $peerScheme }}://0.0.0.0:2380
             - --listen-metrics-urls=http://0.0.0.0:2381
-            - --advertise-client-urls={{ $own }}:2379
-            - --initial-advertise-peer-urls={{ $own }}:2380
+            - --advertise-client-urls={{ $scheme }}://{{ $host }}:2379
+            - --initial-advertise-peer-urls={{ $peerScheme }}://{{ $host }}:2380
             - --auto-rejoin
-            {{- if .Values.tls.enabled }}
+            {{- if include "urd.serverTls" . }}
             - --cert-file=/etc/urd/server/tls.crt
             - --key-file=/etc/urd/server/tls.key
+            {{- end }}
+            {{- if include "urd.peerTls" . }}
             - --peer-cert-file=/etc/urd/peer/tls.crt
             - --peer-key-file=/etc/urd/peer/tls.key
             - --peer-trusted-ca-file=/etc/urd/peer/ca.crt
@@ -90,6 +100,9 @@ spec:
             - { name: ETCD_ARCHIVE_URL, value: {{ quote . }} }
             - { name: ETCD_REQUIRE_EMPTY_ARCHIVE, value: "true" }
             {{- end }}
+            {{- if (.Values.backup).claim }}
+            - { name: ETCD_ARCHIVE_DIR, value: /var/lib/urd-backup/$(POD_NAME) }
+            {{- end }}
             {{- with (.Values.backup).recipient }}
             - { name: ETCD_ARCHIVE_RECIPIENT, value: {{ quote . }} }
             {{- end }}
@@ -105,27 +118,19 @@ spec:
             - { name: peer, containerPort: 2380 }
             - { name: metrics, containerPort: 2381 }
           # /livez succeeds while a member waits for a majority or replays its log, so a slow start causes no restart.
-          startupProbe:
-            httpGet: { path: /livez, port: metrics }
-            periodSeconds: 2
-            timeoutSeconds: 5
-            failureThreshold: 1800
-          livenessProbe:
-            httpGet: { path: /livez, port: metrics }
-            periodSeconds: 10
-            timeoutSeconds: 15
-            failureThreshold: 8
-          readinessProbe:
-            httpGet: { path: /readyz, port: metrics }
-            periodSeconds: 5
-            timeoutSeconds: 5
+          {{- $startup := dict "periodSeconds" 2 "timeoutSeconds" 5 "failureThreshold" 1800 }}
+          {{- $liveness := dict "periodSeconds" 10 "timeoutSeconds" 15 "failureThreshold" 8 }}
+          {{- $readiness := dict "periodSeconds" 5 "timeoutSeconds" 5 }}
+          startupProbe: {{ include "urd.probe" (list .Values.startupProbe "/livez" $startup) }}
+          livenessProbe: {{ include "urd.probe" (list .Values.livenessProbe "/livez" $liveness) }}
+          readinessProbe: {{ include "urd.probe" (list .Values.readinessProbe "/readyz" $readiness) }}
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/urd }
             - { name: cluster, mountPath: /etc/urd/cluster, readOnly: true }
             {{- include "urd.clientMounts" . | nindent 12 }}
             {{- include "urd.backupMounts" . | nindent 12 }}
-            {{- if .Values.tls.enabled }}
+            {{- if include "urd.peerTls" . }}
             - { name: peer, mountPath: /etc/urd/peer, readOnly: true }
             {{- end }}
             {{- if .Values.auth.enabled }}
@@ -141,7 +146,7 @@ spec:
         - { name: cluster, configMap: { name: {{ include "urd.name" . }}-cluster } }
         {{- include "urd.clientVolumes" . | nindent 8 }}
         {{- include "urd.backupVolumes" . | nindent 8 }}
-        {{- if .Values.tls.enabled }}
+        {{- if include "urd.peerTls" . }}
         - { name: peer, secret: { secretName: {{ include "urd.peerSecret" . | quote }}, defaultMode: 288 } }
         {{- end }}
         {{- if .Values.auth.enabled }}
@@ -157,9 +162,18 @@ spec:
   volumeClaimTemplates:
     - metadata:
         name: data
+        {{- with .Values.storage.labels }}
+        labels: {{ toJson . }}
+        {{- end }}
+        {{- with .Values.storage.annotations }}
+        annotations: {{ toJson . }}
+        {{- end }}
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with .Values.storage.className }}
+        {{- with .Values.storage.selector }}
+        selector: {{ toJson . }}
+        {{- end }}
+        {{- with include "urd.storageClass" . }}
         storageClassName: {{ quote . }}
         {{- end }}
         resources:

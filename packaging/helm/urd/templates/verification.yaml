@@ -1,4 +1,4 @@
-{{- if and (.Values.backup).bucket (.Values.backup).verifySchedule }}
+{{- if and (include "urd.archive" .) (.Values.backup).verifySchedule }}
 # Restores the backup in a temporary directory, and compares it with the cluster.
 apiVersion: batch/v1
 kind: CronJob
@@ -28,7 +28,7 @@ spec:
               {{- include "urd.container" . | nindent 14 }}
               command: [urdutl, archive, verify]
               args:
-                - {{ quote .Values.backup.bucket }}
+                - {{ include "urd.archive" . | quote }}
                 - --endpoints={{ include "urd.endpoint" . }}
                 {{- if .Values.backup.recipient }}
                 - --identity=/etc/urd/backup/identity

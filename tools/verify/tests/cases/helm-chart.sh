@@ -60,7 +60,7 @@ inside() { runc exec "$1-$$" "${@:2}" < /dev/null; }
 has_value() { [ "$(patiently inside "$1" etcdctl get --print-value-only key)" = value ] || wrong "$1 does not have the key"; }
 
 helm lint --strict "$top/packaging/helm/urd" > "$T/helm.log" 2>&1 || wrong "$(cat "$T/helm.log")"
-refused '1, 3 or 5' members=2
+refused '1, 3, 5 or 7' members=2
 refused replicas replicas=3
 refused 'needs tls.serverSecret' tls.clientSecret=client
 refused 'cannot enable authentication' image.tag=0.2.0
@@ -72,6 +72,19 @@ refused 'needs networkPolicy.enabled' 'networkPolicy.clients[0].podSelector.matc
 refused 'needs auth.rootSecret' auth.rootSecretKey=key
 refused 'needs service.type=NodePort' service.nodePort=32379
 refused 'needs service.type=LoadBalancer' 'service.type=NodePort,service.loadBalancerSourceRanges={192.0.2.0/24}'
+refused 'tls.only needs tls.enabled' tls.enabled=false,tls.only=clients
+refused 'tls.peerSecret has no effect' tls.only=clients,tls.peerSecret=mine
+refused 'tls.serverSecret has no effect' tls.only=members,tls.serverSecret=mine
+refused 'no certificate to make' tls.only=members,tls.peerSecret=mine,tls.certManager.enabled=true
+refused 'one archive' backup.bucket=s3://b/p,backup.claim=backups
+refused 'needs backup.bucket' backup.claim=backups,backup.recipient=age1x
+refused 'needs backup.claim' backup.pod=urd-1
+refused 'urd-0 to urd-2' backup.claim=backups,backup.pod=urd-3
+refused 'needs networkPolicy.enabled' 'networkPolicy.egress[0].ports[0].port=443'
+refused 'needs monitoring.podMonitor' monitoring.scrape.interval=5s
+refused 'no effect with the type OnDelete' updateStrategy.type=OnDelete,updateStrategy.rollingUpdate.partition=1
+refused nodeSelector extraPodSpec.nodeSelector.a=b
+refused enabled livenessProbe.enabled=false
 # renders TEXT FLAG...
 renders() { render "${@:2}" && grep -qF -- "$1" "$T/manifests" || wrong "$* renders no such text: $(cat "$T/helm.log")"; }
 renders "\"r.example/urd:1@sha256:$(printf %064d 0)\"" --set-string "global.imageRegistry=r.example,image.tag=1,image.digest=sha256:$(printf %064d 0)"
@@ -79,14 +92,39 @@ renders 'ETCD_RESTORE_TO: "12345678"' --set backup.bucket=s3://b/p --set-json re
 renders urd-extra --set-json 'extraObjects=[{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "{{ .Release.Name }}-extra"}}]'
 renders runAsNonRoot --api-versions security.openshift.io/v1
 ! grep -q 65532 "$T/manifests" || wrong 'the pods have a user id on OpenShift'
+renders urd-6=https --set members=7
+renders 'storageClassName: "fast"' --set global.defaultStorageClass=fast
+renders 'storageClassName: "own"' --set global.defaultStorageClass=fast,storage.className=own
+renders 'sessionAffinity: ClientIP' --set service.extraSpec.sessionAffinity=ClientIP
+renders 'ETCD_RESTORE_FROM: "/var/lib/urd-backup/urd-1"' --set backup.claim=backups,backup.pod=urd-1,restore=newest
+[ "$(grep -c 'claimName: "backups"' "$T/manifests")" = 2 ] && grep -qF 'urd-backup/$(POD_NAME)' "$T/manifests" ||
+    wrong 'the members or the CronJob lack the archive'
+for manager in false true; do
+    renders --listen-client-urls=https --set tls.only=clients,tls.certManager.enabled=$manager
+    ! grep -qE 'peer-tls|https://[^ ]*:2380' "$T/manifests" || wrong 'members use TLS with tls.only=clients'
+    renders --listen-peer-urls=https --set tls.only=members,tls.certManager.enabled=$manager
+    ! grep -qE 'server-tls|https://[^ ]*:2379' "$T/manifests" || wrong 'clients use TLS with tls.only=members'
+done
 # Values in Kubernetes' form arrive in their places.
 cat > "$T/values" << 'END'
-service: { type: LoadBalancer, nodePort: 32379, annotations: { a: b }, loadBalancerSourceRanges: [192.0.2.0/24] }
+service: { type: LoadBalancer, port: 12379, nodePort: 32379, annotations: { a: b }, loadBalancerSourceRanges: [192.0.2.0/24] }
 nodeAffinity: { requiredDuringSchedulingIgnoredDuringExecution: { nodeSelectorTerms: [{ matchExpressions: [{ key: a, operator: Exists }] }] } }
 initContainers: [{ name: first, image: a }]
 sidecars: [{ name: beside, image: b }]
 extraEnvFrom: [{ configMapRef: { name: more } }]
 backup: { bucket: s3://b/p, secret: keys }
+podAffinity: { requiredDuringSchedulingIgnoredDuringExecution: [{ topologyKey: a }] }
+podAntiAffinity: { requiredDuringSchedulingIgnoredDuringExecution: [{ topologyKey: b }] }
+extraPodSpec: { schedulerName: a, runtimeClassName: b }
+containerSecurityContext: { readOnlyRootFilesystem: false }
+startupProbe: { failureThreshold: 9 }
+livenessProbe: { httpGet: { path: /health } }
+readinessProbe: { exec: { command: [a] } }
+terminationGracePeriodSeconds: 20
+updateStrategy: { rollingUpdate: { partition: 2 } }
+storage: { labels: { a: b }, annotations: { c: d }, selector: { matchLabels: { e: f } }, retentionPolicy: { whenScaled: Delete } }
+networkPolicy: { enabled: true, egress: [{ ports: [{ port: 443 }] }] }
+monitoring: { podMonitor: true, scrape: { interval: 5s } }
 END
 render --values "$T/values" || wrong "$(cat "$T/helm.log")"
 /usr/bin/python3 - "$T/values" "$T/manifests" << 'END' || wrong 'a value is not in its place'
@@ -97,6 +135,7 @@ last = {one["kind"]: one for one in yaml.load_all(open(sys.argv[2]), yaml.CSafeL
 service = last["Service"]["spec"]
 assert values["service"] == {
     "type": service["type"],
+    "port": service["ports"][0]["port"],
     "nodePort": service["ports"][0]["nodePort"],
     "annotations": last["Service"]["metadata"]["annotations"],
     "loadBalancerSourceRanges": service["loadBalancerSourceRanges"],
@@ -104,7 +143,31 @@ assert values["service"] == {
 owners = last["StatefulSet"], last["Job"], last["CronJob"]["spec"]["jobTemplate"]
 member, scaling, verification = (owner["spec"]["template"]["spec"] for owner in owners)
 assert all(pod["affinity"]["nodeAffinity"] == values["nodeAffinity"] for pod in (member, scaling, verification))
-assert member["affinity"]["podAntiAffinity"]
+assert service["ports"][0]["targetPort"] == 2379 and scaling["containers"][0]["args"][2].endswith(":12379")
+assert member["affinity"]["podAffinity"] == values["podAffinity"]
+(terms,) = member["affinity"]["podAntiAffinity"].values()
+assert [term["topologyKey"] for term in terms] == ["kubernetes.io/hostname", "b"]
+for pod in member, scaling, verification:
+    security = pod["containers"][0]["securityContext"]
+    assert values["extraPodSpec"].items() <= pod.items()
+    assert security["readOnlyRootFilesystem"] is False and security["capabilities"] == {"drop": ["ALL"]}
+startup, liveness, readiness = (member["containers"][0][kind + "Probe"] for kind in ("startup", "liveness", "readiness"))
+assert (startup["failureThreshold"], startup["periodSeconds"]) == (9, 2)
+assert liveness["httpGet"] == {"path": "/health", "port": "metrics"}
+assert "exec" in readiness and "httpGet" not in readiness
+assert member["terminationGracePeriodSeconds"] == 20
+owner = last["StatefulSet"]["spec"]
+(claim,) = owner["volumeClaimTemplates"]
+assert owner["updateStrategy"] == values["updateStrategy"]
+assert values["storage"] == {
+    "labels": claim["metadata"]["labels"],
+    "annotations": claim["metadata"]["annotations"],
+    "selector": claim["spec"]["selector"],
+    "retentionPolicy": owner["persistentVolumeClaimRetentionPolicy"],
+}
+policy = last["NetworkPolicy"]["spec"]
+assert "Egress" in policy["policyTypes"] and policy["egress"][2:] == values["networkPolicy"]["egress"]
+assert last["PodMonitor"]["spec"]["podMetricsEndpoints"][0]["interval"] == "5s"
 assert member["initContainers"] == values["initContainers"] and member["containers"][1:] == values["sidecars"]
 for pod in member, verification:
     sources = pod["containers"][0]["envFrom"]
