@@ -3,6 +3,7 @@ apiVersion: kubeadm.k8s.io/v1beta4
 kind: InitConfiguration
 localAPIEndpoint: { advertiseAddress: 10.244.0.1 }
 nodeRegistration: { imagePullPolicy: Never, taints: [] }
+patches: { directory: /etc/kubernetes/patches }
 # CoreDNS and kube-proxy run as plain processes.
 skipPhases: [addon]
 ---
