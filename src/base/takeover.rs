@@ -3,6 +3,7 @@
 //! | key after `urd-takeover/CLUSTER/` | value | written by |
 //! |---|---|---|
 //! | `order` | `urd` or `etcd`: the [`Program`] that all members shall run | `urdctl`, or a member with `--takeover-after` |
+//! | `roll-call` | nothing. Each member that runs puts its revision into its report | `urdctl`, before an order |
 //! | `members/MEMBER` | a [`Report`] as JSON, with a lease | that member |
 //!
 //! The ids are hexadecimal. The cluster's id keeps a mirror of the keys from switching another cluster.
@@ -51,9 +52,15 @@ pub struct Report {
     pub checks: Vec<Check>,
     /// Whether the member has read an order to switch, and waits only for the other members.
     pub is_prepared: bool,
+    /// The revision of the newest roll call that the member has read, or 0.
+    pub roll_call: i64,
 }
 
 impl Report {
+    pub fn new(runs: Program, version: String, checks: Vec<Check>) -> Self {
+        Self { runs, version, checks, is_prepared: false, roll_call: 0 }
+    }
+
     pub fn is_ready(&self) -> bool {
         self.checks.iter().all(|check| check.has_passed)
     }
@@ -86,6 +93,10 @@ impl Keys {
 
     pub fn order(self) -> String {
         format!("urd-takeover/{}/order", self.0)
+    }
+
+    pub fn roll_call(self) -> String {
+        format!("urd-takeover/{}/roll-call", self.0)
     }
 
     pub fn report(self, member: MemberId) -> String {

@@ -8,6 +8,7 @@ use urd_base::takeover::{Program, Report};
 use urd_client::CALL_TIMEOUT;
 use urd_config::Config;
 
+use super::peers;
 use super::session::{Board, Local, Session, endpoints};
 
 /// The pause between two rounds, and the one while the member waits for the others to be prepared.
@@ -17,6 +18,10 @@ const INTERVAL_WHILE_PREPARED: Duration = Duration::from_millis(20);
 const TIMEOUT_WHILE_PREPARED: Duration = Duration::from_secs(1);
 /// A prepared member waits this long for the others. A member that has just died keeps its report for about as long.
 const PREPARATION_MAX: Duration = Duration::from_secs(10);
+/// Time within which the members that run have reported on an order.
+const REPORTS_MAX: Duration = Duration::from_secs(5);
+/// An order that no majority confirms within this time is withdrawn, so that it cannot switch the cluster much later.
+const CONFIRMATION_MAX: Duration = Duration::from_secs(60);
 /// The time from the decision to the switch, in which the other members reach the same decision.
 pub(super) const GRACE: Duration = Duration::from_millis(200);
 /// Failures are logged once they have lasted this long, and then at an interval. A start or an election causes shorter ones.
@@ -46,8 +51,10 @@ pub(super) struct Agent {
     /// The member that has answered the last read, with its term.
     last_read: Option<(MemberId, Term)>,
     served: Term,
-    /// Since when this member has been prepared for an order that still holds.
+    /// Since when a majority, and this member, have been prepared for an order that still holds.
     prepared_at: Option<Instant>,
+    /// Since when the cluster has had an order that no majority has confirmed.
+    unconfirmed_at: Option<Instant>,
     /// Since when all members have been ready, without any order.
     ready_at: Option<Instant>,
     /// The time of the next warning, while calls fail.
@@ -62,6 +69,7 @@ impl Agent {
             last_read: None,
             served: Term(0),
             prepared_at: None,
+            unconfirmed_at: None,
             ready_at: None,
             warn_at: None,
         }
@@ -78,6 +86,7 @@ impl Agent {
                 // A new session reads the certificates and the password again.
                 self.session = None;
                 self.ready_at = None;
+                self.unconfirmed_at = None;
                 Advice::Unknown
             }
         }
@@ -92,7 +101,7 @@ impl Agent {
         };
         // The order counts even if the cluster refuses the report, as it does under an alarm.
         let board = session.read(local, timeout)?;
-        let published = session.publish(local, timeout);
+        let published = session.publish(local, &board, timeout);
         // The member had that term before this read began. So a leader with at least that term has confirmed the read.
         if let Some((member, term)) = self.last_read.replace((board.member, board.term))
             && member == board.member
@@ -108,43 +117,49 @@ impl Agent {
 
     fn decide(&mut self, local: &Local, board: &Board) -> Advice {
         let runs = local.report.runs;
-        let is_ordered =
-            board.order.is_some_and(|order| order.program != runs && order.revision > local.spent);
-        if !is_ordered || !local.report.is_ready() {
-            self.prepared_at = None;
-            self.order_if_due(local, board);
-            return Advice::Stay;
+        let order = board.order.filter(|order| order.program != runs);
+        let is_confirmed =
+            order.is_some_and(|order| self.is_confirmed(local, board, order.program));
+        if is_due(&mut self.unconfirmed_at, order.is_some() && !is_confirmed, CONFIRMATION_MAX) {
+            tracing::warn!("no majority has confirmed the order to switch: withdrawing it");
+            self.order(local, board, runs);
         }
-        if !local.report.is_prepared {
-            return Advice::Prepare;
+        if self.is_first_order_due(local, board) {
+            tracing::info!("all members have been ready for --takeover-after: ordering the switch");
+            self.order(local, board, Program::Urd);
         }
-        let prepared_at = *self.prepared_at.get_or_insert_with(Instant::now);
+        let obeys = order.is_some_and(|it| it.revision > local.spent) && local.report.is_ready();
+        let may_switch = obeys && local.report.is_prepared && is_confirmed;
+        let has_waited = is_due(&mut self.prepared_at, may_switch, PREPARATION_MAX);
         let is_awaited = |it: &Report| it.runs == runs && it.is_ready() && !it.is_prepared;
-        if board.reports.iter().flatten().any(is_awaited) && prepared_at.elapsed() < PREPARATION_MAX
-        {
-            return Advice::Prepare;
+        if may_switch && (has_waited || !board.reports.iter().flatten().any(is_awaited)) {
+            return Advice::Switch(Switch { served: self.served });
         }
-        Advice::Switch(Switch { served: self.served })
+        if obeys { Advice::Prepare } else { Advice::Stay }
     }
 
-    /// Gives the first order, if all members have been ready for `--takeover-after`.
-    fn order_if_due(&mut self, local: &Local, board: &Board) {
+    /// Whether most voters run `wanted`, or are prepared for it.
+    fn is_confirmed(&self, local: &Local, board: &Board, wanted: Program) -> bool {
+        if has_majority(local, board, |it| it.runs == wanted || it.is_prepared) {
+            return true;
+        }
+        // Members that have switched long ago may carry no etcd any more, and so have no reports.
+        self.unconfirmed_at.is_some_and(|at| at.elapsed() >= REPORTS_MAX)
+            && peers::is_run_by_majority(&self.config, &local.members, wanted)
+    }
+
+    /// Whether all members have been ready for `--takeover-after`, and have never switched.
+    fn is_first_order_due(&mut self, local: &Local, board: &Board) -> bool {
+        let Some(delay) = self.config.takeover.after else { return false };
+        let is_first =
+            board.order.is_none() && local.report.runs == Program::Etcd && local.spent.0 == 0;
         let is_ready = |it: &Option<Report>| it.as_ref().is_some_and(Report::is_ready);
-        let is_first = board.order.is_none() && local.report.runs == Program::Etcd;
-        let (Some(delay), Some(session)) = (self.config.takeover.after, &self.session) else {
-            return;
-        };
-        if !is_first || !board.reports.iter().all(is_ready) {
-            self.ready_at = None;
-            return;
-        }
-        if self.ready_at.get_or_insert_with(Instant::now).elapsed() < delay {
-            return;
-        }
-        tracing::info!(
-            "all members have been ready for --takeover-after: ordering the switch to Urd"
-        );
-        if let Err(status) = session.give_first_order(local) {
+        is_due(&mut self.ready_at, is_first && board.reports.iter().all(is_ready), delay)
+    }
+
+    fn order(&self, local: &Local, board: &Board, program: Program) {
+        let session = self.session.as_ref().expect("invariant: it has read the board");
+        if let Err(status) = session.order(local, board, program) {
             tracing::warn!("cannot give the order: {}", status.message());
         }
     }
@@ -155,18 +170,34 @@ impl Agent {
             return;
         }
         self.warn_at = Some(now + WARNING_INTERVAL);
-        let is_about_login = matches!(
-            status.code(),
-            Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument
-        );
-        let remedy = match is_about_login {
-            true => {
+        let remedy = match status.code() {
+            _ if status.message().contains("authentication failed") => {
+                "; check --takeover-user and its password"
+            }
+            Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument => {
                 "; set --takeover-user to a user who may read and write the prefix urd-takeover/"
             }
-            false => "",
+            _ => "",
         };
         tracing::warn!("cannot report to `urdctl takeover`: {}{remedy}", status.message());
     }
+}
+
+/// Whether a condition has held for `time`. `since` keeps the moment from which it has.
+fn is_due(since: &mut Option<Instant>, holds: bool, time: Duration) -> bool {
+    if !holds {
+        *since = None;
+        return false;
+    }
+    since.get_or_insert_with(Instant::now).elapsed() >= time
+}
+
+/// Whether most voters have a report that `counts`.
+fn has_majority(local: &Local, board: &Board, counts: impl Fn(&Report) -> bool) -> bool {
+    let voters =
+        || local.members.iter().zip(&board.reports).filter(|(member, _)| !member.is_learner);
+    let counted = voters().filter(|(_, report)| report.as_ref().is_some_and(&counts)).count();
+    counted > voters().count() / 2
 }
 
 impl Advice {

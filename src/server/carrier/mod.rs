@@ -4,8 +4,8 @@
 //!
 //! 1. On etcd's data directory, the member runs etcd as its `child`, and converts the keys ahead (`with_etcd`).
 //! 2. An `agent`, which is a client of the cluster, publishes the member's `checks`, and reads the [order](urd_base::takeover).
-//! 3. After an order, each member reports that it is prepared. Once all have, each kills its etcd, and starts Urd in the same
-//!    process. The way back is alike (`with_urd`).
+//! 3. After an order, each member reports that it is prepared. Once all have that can, and they are a majority, each kills its
+//!    etcd and starts Urd in the same process. The way back is alike (`with_urd`).
 //!
 //! # Why it is safe
 //!
@@ -39,7 +39,7 @@ pub use self::child::become_etcd_if_child;
 pub use self::setup::Error;
 use self::setup::Setup;
 use self::with_etcd::Outcome;
-use super::data_dir::DataDir;
+use super::data_dir::{DataDir, has_log};
 use super::error::RunError;
 use super::start::{self, contents};
 use super::takeover;
@@ -106,9 +106,13 @@ impl Carrier {
         }
         let data_dir = start::lock(config, stop)?;
         takeover::finish_interrupted(config)?;
+        // A new etcd would delete a log of Urd that it finds in its way.
+        let has_files_of_urd = data_dir.is_of_earlier_release()
+            || config.state_dir().exists()
+            || has_log(&config.log_dir());
         let program = if contents::is_of_etcd(config, &data_dir) {
             Program::Etcd
-        } else if data_dir.is_of_earlier_release() || config.state_dir().exists() {
+        } else if has_files_of_urd {
             Program::Urd
         } else {
             peers::program_of_newcomer(config)

@@ -37,22 +37,35 @@ pub(super) fn program_of_newcomer(config: &Config) -> Program {
 
 /// Whether a member that runs etcd should change to Urd without an order: a voter runs Urd, and too few run etcd for a majority.
 pub(super) fn is_urd_needed(config: &Config, members: &[Member]) -> bool {
-    let voters: Vec<_> = members.iter().filter(|member| !member.is_learner).collect();
-    let count = Count::of(config, voters.iter().map(|voter| peer_urls(voter)));
-    count.urd > 0 && count.etcd <= voters.len() / 2
+    let count = Count::of_voters(config, members);
+    count.urd > 0 && count.etcd <= count.asked / 2
+}
+
+pub(super) fn is_run_by_majority(config: &Config, members: &[Member], program: Program) -> bool {
+    let count = Count::of_voters(config, members);
+    match program {
+        Program::Etcd => count.etcd > count.asked / 2,
+        Program::Urd => count.urd > count.asked / 2,
+    }
 }
 
 /// The numbers of the members that respond as each program.
 #[derive(Default)]
 struct Count {
+    asked: usize,
     etcd: usize,
     urd: usize,
 }
 
 impl Count {
+    fn of_voters(config: &Config, members: &[Member]) -> Self {
+        Self::of(config, members.iter().filter(|member| !member.is_learner).map(peer_urls))
+    }
+
     fn of(config: &Config, members: impl Iterator<Item = Vec<Url>>) -> Self {
         let mut count = Self::default();
         for urls in members {
+            count.asked += 1;
             match program(config, urls) {
                 Ok(Program::Etcd) => count.etcd += 1,
                 Ok(Program::Urd) => count.urd += 1,

@@ -44,20 +44,21 @@ pub(super) struct Order {
 /// The cluster's keys, as of one linearizable read.
 pub(super) struct Board {
     pub(super) order: Option<Order>,
-    /// The report of each member, if it has one.
+    roll_call: Revision,
+    own: Option<Report>,
+    /// The report of each member, if it has one, in the order of [`Local::members`].
     pub(super) reports: Vec<Option<Report>>,
     /// The member that has answered.
     pub(super) member: MemberId,
     pub(super) term: Term,
 }
 
-/// A connection, and the report that it has published.
+/// A connection, and the lease of the report.
 pub(super) struct Session {
     client: Client,
     pub(super) endpoints: Vec<Url>,
     /// The report's lease, and the time of its last renewal.
     lease: Option<(i64, Instant)>,
-    published: Option<Report>,
 }
 
 impl Session {
@@ -77,7 +78,7 @@ impl Session {
         };
         let client = Client::start(&source).map_err(|it| Status::unavailable(it.to_string()))?;
         client.stay_with(local.identity.cluster.0);
-        Ok(Self { client, endpoints, lease: None, published: None })
+        Ok(Self { client, endpoints, lease: None })
     }
 
     pub(super) fn read(&self, local: &Local, timeout: Duration) -> Result<Board, Status> {
@@ -93,36 +94,43 @@ impl Session {
                 revision: Revision(it.mod_revision),
             })
         });
-        let report = |member: &pb::Member| {
-            serde_json::from_slice(&find(keys.report(MemberId(member.id)))?.value).ok()
-        };
+        let report = |id| serde_json::from_slice(&find(keys.report(id))?.value).ok();
         let header = response.header.unwrap_or_default();
         Ok(Board {
             order,
-            reports: local.members.iter().map(report).collect(),
+            roll_call: Revision(find(keys.roll_call()).map_or(0, |it| it.mod_revision)),
+            own: report(local.identity.member),
+            reports: local.members.iter().map(|member| report(MemberId(member.id))).collect(),
             member: MemberId(header.member_id),
             term: Term(header.raft_term),
         })
     }
 
-    /// Renews the lease if that is due, and puts the report if it has changed.
-    pub(super) fn publish(&mut self, local: &Local, timeout: Duration) -> Result<(), Status> {
-        if let Some((id, renewed_at)) = self.lease
-            && renewed_at.elapsed() >= RENEWAL_INTERVAL
-            && self.published.as_ref() == Some(&local.report)
-            && !local.report.is_prepared
+    /// Puts the member's report unless `board` has it already. Otherwise renews its lease if that is due.
+    pub(super) fn publish(
+        &mut self,
+        local: &Local,
+        board: &Board,
+        timeout: Duration,
+    ) -> Result<(), Status> {
+        let report = Report { roll_call: board.roll_call.0, ..local.report.clone() };
+        let fresh = self.lease.filter(|(_, renewed_at)| renewed_at.elapsed() < RENEWAL_INTERVAL);
+        if let Some((id, _)) = self.lease
+            && board.own.as_ref() == Some(&report)
         {
-            let is_alive = block_on(self.client.keep_alive(id))? > 0;
-            self.lease = is_alive.then(|| (id, Instant::now()));
-        }
-        if self.lease.is_some() && self.published.as_ref() == Some(&local.report) {
+            // A renewal has a long timeout, and could delay the switch.
+            if fresh.is_none() && !report.is_prepared {
+                let is_alive = block_on(self.client.keep_alive(id))? > 0;
+                self.lease = is_alive.then(|| (id, Instant::now()));
+            }
             return Ok(());
         }
-        let lease = match self.lease.take().filter(|(_, at)| at.elapsed() < RENEWAL_INTERVAL) {
+        self.lease = None;
+        let lease = match fresh {
             Some(lease) => lease,
             None => (self.grant(timeout)?, Instant::now()),
         };
-        let value = serde_json::to_vec(&local.report).expect("invariant: a report is JSON");
+        let value = serde_json::to_vec(&report).expect("invariant: a report is JSON");
         let request = pb::PutRequest {
             key: Keys(local.identity.cluster).report(local.identity.member).into(),
             value: value.into(),
@@ -132,7 +140,6 @@ impl Session {
         let put = self.client.unary_within(timeout, "/etcdserverpb.KV/Put", request);
         let _: pb::PutResponse = block_on(put)?;
         self.lease = Some(lease);
-        self.published = Some(local.report.clone());
         Ok(())
     }
 
@@ -142,20 +149,26 @@ impl Session {
         block_on(grant).map(|granted: pb::LeaseGrantResponse| granted.id)
     }
 
-    /// Orders the switch to Urd, unless there has been any order.
-    pub(super) fn give_first_order(&self, local: &Local) -> Result<(), Status> {
+    /// Orders all members to run `program`, unless the order has changed since `board` was read.
+    pub(super) fn order(
+        &self,
+        local: &Local,
+        board: &Board,
+        program: Program,
+    ) -> Result<(), Status> {
+        let revision = board.order.map_or(0, |order| order.revision.0);
         let key = Keys(local.identity.cluster).order();
-        let is_missing = pb::Compare {
+        let is_unchanged = pb::Compare {
             key: key.clone().into(),
-            target: compare::CompareTarget::Create.into(),
-            target_union: Some(compare::TargetUnion::CreateRevision(0)),
+            target: compare::CompareTarget::Mod.into(),
+            target_union: Some(compare::TargetUnion::ModRevision(revision)),
             ..Default::default()
         };
-        let value = Program::Urd.order().into();
+        let value = program.order().into();
         let put = pb::PutRequest { key: key.into(), value, ..Default::default() };
         let put = pb::RequestOp { request: Some(request_op::Request::RequestPut(put)) };
         let request =
-            pb::TxnRequest { compare: vec![is_missing], success: vec![put], failure: Vec::new() };
+            pb::TxnRequest { compare: vec![is_unchanged], success: vec![put], failure: Vec::new() };
         block_on(self.client.unary("/etcdserverpb.KV/Txn", request)).map(|_: pb::TxnResponse| ())
     }
 }

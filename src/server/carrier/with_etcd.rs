@@ -57,7 +57,7 @@ pub(super) fn run(setup: &Setup, stop: &Stop) -> Result<Outcome, Error> {
     for check in checks.iter().filter(|check| !check.has_passed) {
         tracing::warn!(check = check.name, "this member cannot switch to Urd: {}", check.text);
     }
-    let report = Report { runs: Program::Etcd, version, checks, is_prepared: false };
+    let report = Report::new(Program::Etcd, version, checks);
 
     let shared = Arc::new(Mutex::new(Shared { local: None, advice: Advice::Stay }));
     let advise = {

@@ -84,7 +84,7 @@ impl Watch {
         Local {
             identity: shared.identity,
             members: view.members().iter().cloned().collect(),
-            report: Report { runs: Program::Urd, version, checks, is_prepared },
+            report: Report { is_prepared, ..Report::new(Program::Urd, version, checks) },
             spent: Revision(0),
         }
     }

@@ -59,6 +59,8 @@ struct CommandPolicy {
     debug: bool,
     /// The server has responded on the current connection.
     answered: Cell<bool>,
+    /// Whether an endpoint that does not respond gives a warning.
+    warns: Cell<bool>,
 }
 
 impl Client {
@@ -101,6 +103,7 @@ impl Client {
             answer_bytes_max: or(global.max_recv_bytes, ANSWER_BYTES_MAX),
             debug: global.debug,
             answered: Cell::new(false),
+            warns: Cell::new(true),
         })))
     }
 
@@ -195,6 +198,11 @@ impl Client {
         })
     }
 
+    /// Ends the warnings about endpoints that do not respond.
+    pub(crate) fn expect_failovers(&self) {
+        self.0.policy.warns.set(false);
+    }
+
     /// Drops the connection, so that the next call connects to the next of this client's endpoints.
     pub(crate) fn disconnect(&self) {
         self.0.advance();
@@ -217,6 +225,12 @@ impl Client {
 }
 
 impl CommandPolicy {
+    fn warn(&self, text: &str) {
+        if self.warns.get() {
+            eprintln!("warning: {text}");
+        }
+    }
+
     fn timeout(&self, response: Option<Duration>) -> Timeout {
         Timeout::Each { connect: self.timing.dial_timeout, response }
     }
@@ -293,7 +307,7 @@ impl Policy for CommandPolicy {
 
     async fn accept(&self, link: &mut Link, skipped: &[(String, String)]) -> Result<(), Failure> {
         for skipped in skipped {
-            eprintln!("warning: {}; going on with {}", unreachable_text(skipped), link.target);
+            self.warn(&format!("{}; going on with {}", unreachable_text(skipped), link.target));
         }
         if self.debug {
             eprintln!("debug: connected to {}", link.target);
@@ -322,7 +336,7 @@ impl Policy for CommandPolicy {
     }
 
     fn check_repeat(&self, link: &Link, reason: &str, breaks: usize) -> Result<(), Failure> {
-        eprintln!("warning: {} does not respond ({reason})", link.target);
+        self.warn(&format!("{} does not respond ({reason})", link.target));
         if breaks < self.endpoints.len() {
             return Ok(());
         }

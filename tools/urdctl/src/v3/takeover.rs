@@ -15,12 +15,15 @@ use super::print::Format;
 use crate::failure::Failure;
 use crate::output::print;
 
-const PAUSE: Duration = Duration::from_millis(500);
-const ATTEMPTS_MAX: usize = 5;
+const PAUSE: Duration = Duration::from_millis(200);
+const ROLL_CALL_MAX: Duration = Duration::from_secs(5);
+const ATTEMPTS_MAX: usize = 10;
 /// A switch fails if no member has responded for this long. The way back converts all data meanwhile.
 const SILENCE_MAX: Duration = Duration::from_secs(1800);
 /// A switch fails if the cluster has served for this long without a further member having switched.
-const STANDSTILL_MAX: Duration = Duration::from_secs(60);
+const STANDSTILL_MAX: Duration = Duration::from_secs(90);
+/// The members that have not switched are named after a standstill of this length.
+const REPORT_AFTER: Duration = Duration::from_secs(5);
 const NO_REPORT: &str = "it is down, carries no etcd, or cannot write to the cluster: see its log";
 
 /// Switch all members from the etcd that they carry to Urd
@@ -60,32 +63,59 @@ async fn status(client: &Client, format: Format) -> Result<(), Failure> {
     }
     match cluster.members.iter().filter(|member| !member.is_ready()).count() {
         0 => Ok(()),
-        count => Err(Failure::error(format!("{count} of the members cannot switch yet"))),
+        count => Err(Failure::error(format!("{count} of the members cannot switch"))),
     }
 }
 
 async fn switch(client: &Client, wanted: Program, force: bool) -> Result<(), Failure> {
+    // The first look keeps the roll call from writing to a cluster that cannot switch.
     let cluster = repeated(async || Cluster::read(client).await).await?;
-    let can_switch = |member: &&Member| member.is_ready() || member.runs(wanted);
-    let expected: Vec<&Member> = cluster.members.iter().filter(can_switch).collect();
-    let voters = cluster.members.iter().filter(|member| member.is_voter).count();
-    let has_majority = expected.iter().filter(|member| member.is_voter).count() > voters / 2;
-    if expected.len() < cluster.members.len() && !(force && has_majority) {
-        print(cluster.describe())?;
-        return Err(Failure::error(match has_majority {
-            true => {
-                "not all members are ready, so nothing was changed. With --force, the others switch without them"
-            }
-            false => "no majority of the members is ready, so nothing was changed",
-        }));
-    }
+    switching_members(&cluster, wanted, force)?;
+    let cluster = call_the_roll(client, cluster.keys).await?;
+    let expected = switching_members(&cluster, wanted, force)?;
     let value = wanted.order().into();
     let order = pb::PutRequest { key: cluster.keys.order().into(), value, ..Default::default() };
     repeated(async || client.call(&PUT, &order).await).await?;
-    let expected: Vec<u64> = expected.iter().map(|member| member.id).collect();
+    client.expect_failovers();
     let cluster = await_switch(client, wanted, &expected).await?;
     let switched = cluster.members.iter().filter(|member| member.runs(wanted)).count();
     print(format!("{switched} of {} members run {wanted}\n", cluster.members.len()))
+}
+
+/// The ids of the members that run `wanted` or are ready for it. Fails if these are too few.
+fn switching_members(cluster: &Cluster, wanted: Program, force: bool) -> Result<Vec<u64>, Failure> {
+    let can_switch = |member: &&Member| member.is_ready() || member.runs(wanted);
+    let switching: Vec<&Member> = cluster.members.iter().filter(can_switch).collect();
+    let voters = cluster.members.iter().filter(|member| member.is_voter).count();
+    let has_majority = switching.iter().filter(|member| member.is_voter).count() > voters / 2;
+    if switching.len() == cluster.members.len() || force && has_majority {
+        return Ok(switching.iter().map(|member| member.id).collect());
+    }
+    print(cluster.describe())?;
+    Err(Failure::error(match has_majority {
+        true => {
+            "not all members are ready, so nothing was changed. With --force, the others switch without them"
+        }
+        false => "no majority of the members is ready, so nothing was changed",
+    }))
+}
+
+/// Reads the cluster without the reports of members that have just stopped, which stay until their leases expire.
+async fn call_the_roll(client: &Client, keys: Keys) -> Result<Cluster, Failure> {
+    let call = pb::PutRequest { key: keys.roll_call().into(), ..Default::default() };
+    let put = repeated(async || client.call(&PUT, &call).await).await?;
+    let revision = put.header.unwrap_or_default().revision;
+    let deadline = Instant::now() + ROLL_CALL_MAX;
+    loop {
+        tokio::time::sleep(PAUSE).await;
+        let mut cluster = repeated(async || Cluster::read(client).await).await?;
+        let reports = cluster.members.iter_mut().map(|member| &mut member.report);
+        let silent =
+            reports.filter_map(|report| report.take_if(|it| it.roll_call < revision)).count();
+        if silent == 0 || Instant::now() >= deadline {
+            return Ok(cluster);
+        }
+    }
 }
 
 /// Repeats a step after transient errors, such as those of an election. The step must be safe to repeat.
@@ -108,26 +138,43 @@ async fn await_switch(
     let mut served_at = Instant::now();
     let mut changed_at = Instant::now();
     let mut missing_before = expected.len();
+    let mut is_reported = false;
     loop {
-        // The switch ends each connection, and its token.
-        client.disconnect();
         tokio::time::sleep(PAUSE).await;
         let cluster = match Cluster::read(client).await {
             Ok(cluster) => cluster,
             Err(failure) if served_at.elapsed() >= SILENCE_MAX => return Err(failure),
             Err(_) => {
+                // The other program does not know this connection's token.
+                client.disconnect();
                 changed_at = Instant::now();
                 continue;
             }
         };
         served_at = Instant::now();
+        if cluster.order != Some(wanted) {
+            print(cluster.describe())?;
+            return Err(Failure::error(
+                "the order was withdrawn, because no majority has confirmed it, or replaced",
+            ));
+        }
         let is_missing = |member: &&Member| expected.contains(&member.id) && !member.runs(wanted);
-        let missing = cluster.members.iter().filter(is_missing).count();
+        let names: Vec<&str> =
+            cluster.members.iter().filter(is_missing).map(|it| &*it.name).collect();
+        let missing = names.len();
         if missing == 0 {
             return Ok(cluster);
         }
         if std::mem::replace(&mut missing_before, missing) != missing {
             changed_at = Instant::now();
+            is_reported = false;
+        }
+        if !is_reported && changed_at.elapsed() >= REPORT_AFTER {
+            is_reported = true;
+            eprintln!(
+                "waiting: the order is given, and these members do not run {wanted} yet: {}",
+                names.join(", ")
+            );
         }
         if changed_at.elapsed() >= STANDSTILL_MAX {
             print(cluster.describe())?;

@@ -43,6 +43,10 @@ runs_as etcd || wrong "it has switched by itself again: $(cat "$T/status")"
 # An offline revert spends the order, too.
 root takeover >"$T/out" 2>&1 || wrong "takeover: $(cat "$T/out")"
 stop
+mv "$T/data/member/snap" "$T/snap"
+carry
+! healthy && ls "$T/data/member/wal/"*.segment >/dev/null || wrong "a new etcd replaces the log of Urd"
+mv "$T/snap" "$T/data/member/snap"
 "${URD%/*}/urdutl" revert --data-dir "$T/data" >/dev/null || wrong "no offline revert"
 ETCD_TAKEOVER_PASSWORD=sesame carry --takeover-user root
 eventually runs_as etcd && sleep 3 && ! is_urd || wrong "an old order undoes an offline revert"

@@ -23,13 +23,16 @@ are_equal() {
 # Ends a step: all members run this program, and have all acknowledged keys and the lease.
 check() {
     eventually all_run "$1" || wrong "$2: $(cat "$T/status")"
+    has_all_keys "$2"
+}
+has_all_keys() {
     sort "$T/acknowledged" >"$T/expected"
     for n in 0 1 2; do
-        eventually at $n get --prefix key/ --keys-only >"$T/keys" 2>/dev/null || wrong "$2: member $n does not serve"
-        [ -z "$(sort "$T/keys" | comm -13 - "$T/expected")" ] || wrong "$2: member $n lacks acknowledged keys"
+        eventually at $n get --prefix key/ --keys-only >"$T/keys" 2>/dev/null || wrong "$1: member $n does not serve"
+        [ -z "$(sort "$T/keys" | comm -13 - "$T/expected")" ] || wrong "$1: member $n lacks acknowledged keys"
     done
-    eventually are_equal || wrong "$2: the members differ: $(cat "$T/hashes")"
-    ctl lease timetolive --keys "$lease" | grep -q leased || wrong "$2: the lease has lost its key"
+    eventually are_equal || wrong "$1: the members differ: $(cat "$T/hashes")"
+    ctl lease timetolive --keys "$lease" | grep -q leased || wrong "$1: the lease has lost its key"
 }
 
 URD=$ETCD start_members 012 --pre-vote
@@ -48,6 +51,9 @@ end_members KILL 1
 carry 1 --reset-when-removed
 eventually has_reports && grep -q '^m2: no report' "$T/status" || wrong "the status is: $(cat "$T/status")"
 ! ctl takeover --force >/dev/null 2>&1 || wrong "a minority is ordered to switch"
+order=$(ctl get --prefix urd-takeover/ --keys-only | sed -n '1s|/members/.*|/order|p')
+ctl put "$order" urd >/dev/null && sleep 3 && ! logs 0 'killing etcd' || wrong "a minority obeys an order"
+ctl del --prefix urd-takeover/ >/dev/null && eventually has_reports || wrong "deleted reports do not come back"
 for n in 1 2; do
     end_members KILL $n
     carry $n
@@ -67,7 +73,8 @@ check etcd "after the revert"
 
 has_no_report() { ! is_ready && grep -q "^m$1: no report" "$T/status" && [ "$(grep -c ', ready$' "$T/status")" = 2 ]; }
 end_members KILL 2
-eventually has_no_report 2 && ! ctl takeover >/dev/null 2>&1 || wrong "a member that is down is not noticed"
+! ctl takeover >/dev/null 2>&1 || wrong "a member that has just died is not noticed"
+eventually has_no_report 2
 ctl takeover --force >"$T/out" 2>&1 || wrong "takeover without a member: $(cat "$T/out")"
 carry 2
 check Urd "a late member follows to Urd"
@@ -75,10 +82,13 @@ check Urd "a late member follows to Urd"
 end_members KILL 1
 eventually has_no_report 1
 ctl takeover revert --force >"$T/out" 2>&1 || wrong "revert without a member: $(cat "$T/out")"
-carry 1
-check etcd "a late member follows to etcd"
-
-end_members TERM 0
-URD=$ETCD start_members 0 --pre-vote
+for n in 0 2; do
+    end_members KILL $n
+    URD=$ETCD start_members $n --pre-vote
+done
 eventually at 0 get first >/dev/null 2>&1 || wrong "the former etcd does not work: $(last_words "$T/m0.log")"
+eventually eval '! is_ready && [ "$(grep -c "no report" "$T/status")" = 3 ]'
+carry 1
+eventually eval 'is_ready; grep -q "^m1: runs etcd" "$T/status"' || wrong "a late member does not follow to etcd: $(cat "$T/status")"
+has_all_keys "a late member follows to etcd"
 right
