@@ -152,7 +152,7 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Member, "restore-to", Text, "",
         "The revision or the time up to which --restore-from restores an archive (empty: the newest)."),
     used(Member, "require-empty-archive", Bool, "false",
-        "Refuse to begin a cluster without data while the bucket of --archive-url has a backup."),
+        "Refuse to begin a cluster without data while its archive has a backup."),
     used(Member, "restore-identity", Text, "",
         "File with the private key of age that decrypts the archive of --restore-from."),
     used(Member, "restore-timeline", Text, "",

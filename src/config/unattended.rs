@@ -13,7 +13,7 @@ pub struct Unattended {
     pub resets_when_removed: bool,
     /// `--survivor-file`: a file that may name the member which forces a new cluster.
     pub survivor_file: Option<PathBuf>,
-    /// `--require-empty-archive`: whether a cluster may begin without data only if its bucket has no backup.
+    /// `--require-empty-archive`: whether a cluster may begin without data only if its archive has no backup.
     pub requires_empty_archive: bool,
 }
 
@@ -44,8 +44,10 @@ fn resets_when_removed(settings: &Settings, warnings: &mut Vec<String>) -> Resul
 }
 
 fn requires_empty_archive(settings: &Settings) -> Result<bool, Failure> {
+    let has_archive =
+        ["archive-url", "archive-dir"].iter().any(|name| !settings.text(name).is_empty());
     settings.read("require-empty-archive", |text| match values::boolean(text)? {
-        true if settings.text("archive-url").is_empty() => Err("it needs --archive-url".to_owned()),
+        true if !has_archive => Err("it needs --archive-url or --archive-dir".to_owned()),
         is_required => Ok(is_required),
     })
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_lite::future::block_on;
-use urd_config::archive::Restore;
+use urd_config::archive::{Destination, Restore};
 use urd_config::{ClusterState, Config};
 use urd_formats::archive::catalogue::{self, NotArchived};
 use urd_formats::archive::{Source, Time, restore};
@@ -68,11 +68,14 @@ pub fn run(config: &Config, start: Start<'_>) -> Result<(), RunError> {
     stop.unless_set(PATIENCE, work)?.unwrap_or(Err(RunError::Stopped))
 }
 
-/// With `--require-empty-archive`, fails if this first start could begin an empty cluster, although the bucket has a backup or
+/// With `--require-empty-archive`, fails if this first start could begin an empty cluster, although the archive has a backup or
 /// cannot be listed.
 pub fn require_empty_archive(config: &Config, start: Start<'_>) -> Result<(), RunError> {
     let Some(archive) = &config.archive else { return Ok(()) };
     if !config.unattended.requires_empty_archive || restart::ORIGIN.has_opened {
+        return Ok(());
+    }
+    if matches!(&archive.place, Destination::Directory(path) if !path.exists()) {
         return Ok(());
     }
     let place = archive.place.to_string();
@@ -80,7 +83,7 @@ pub fn require_empty_archive(config: &Config, start: Start<'_>) -> Result<(), Ru
         Ok(source) if source.catalogue().series().is_empty() => None,
         Ok(_) => Some(format!(
             "{place} has a backup, and no member has data. Restore it with --restore-from (the chart's value `restore`), or \
-             begin an empty cluster with another prefix"
+             begin an empty cluster with another prefix or directory"
         )),
         Err(error) => Some(format!("cannot tell whether there is a backup: {error}")),
     };

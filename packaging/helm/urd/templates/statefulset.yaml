@@ -102,6 +102,7 @@ spec:
             {{- end }}
             {{- if (.Values.backup).claim }}
             - { name: ETCD_ARCHIVE_DIR, value: /var/lib/urd-backup/$(POD_NAME) }
+            - { name: ETCD_REQUIRE_EMPTY_ARCHIVE, value: "true" }
             {{- end }}
             {{- with (.Values.backup).recipient }}
             - { name: ETCD_ARCHIVE_RECIPIENT, value: {{ quote . }} }
