@@ -100,7 +100,7 @@ team=example.org:5000/team
 image "$name.oci.tar" usual "$team/urd:$version" "$team/etcd:3.7.99-urd.$version" || wrong 'the image is invalid'
 [ "$(makers usual etcd etcdctl etcdutl)" = 'urd urd urd' ] && [ ! -e usual/usr/local/bin/carried-etcd ] ||
     wrong 'the image has the wrong binaries'
-image "$name-carrier.oci.tar" carrier "$team/urd:$version-carrier" "$team/etcd:3.7.98-urd.$version" || wrong 'the carrier is invalid'
+image "$name-carrier.oci.tar" carrier "$team/urd:$version-carrier" "$team/etcd:3.5.98-urd.$version" || wrong 'the carrier is invalid'
 [ "$(makers carrier etcd carried-etcd etcdctl etcdutl urdctl)" = 'urd etcd etcd urd urd' ] || wrong 'the carrier has the wrong binaries'
 
 # The package diverts another package's etcd, in a copy of this machine's file system.
