@@ -3,10 +3,14 @@
 //! A checkpoint bounds how much of the log a restart replays, and how much memory unwritten changes take. It is due when either
 //! reaches its bound, or after `--snapshot-count` entries. A quiet member writes one after a while, so that its next start is
 //! quick, and so that the files which merges have replaced are deleted.
+//!
+//! All members have the same log, so they would begin their checkpoints at the same moment, and all disks would be slow at once.
+//! So the first checkpoint under load comes after a random part of the log's bound.
 
 use std::time::{Duration, Instant};
 
 use urd_base::limits;
+use urd_base::random::SplitMix64;
 use urd_store::Statistics;
 
 use super::raft::LogSize;
@@ -33,14 +37,34 @@ pub(super) struct Checkpoints {
     entries: u64,
     /// Memory of unwritten changes after which a checkpoint begins.
     heap_bytes: u64,
+    /// Log bytes after which the next checkpoint begins.
+    log_bytes: usize,
+    /// Whether the log has reached `log_bytes`.
+    is_log_full: bool,
+    random: SplitMix64,
     begun: Option<Instant>,
     /// Set if the last checkpoint found the disk full: the time of the next attempt.
     not_before: Option<Instant>,
 }
 
+/// Draws a size between half of [`CHECKPOINT_LOG_BYTES`] and all of it.
+fn first_log_bytes(random: &mut SplitMix64) -> usize {
+    let half = CHECKPOINT_LOG_BYTES / 2;
+    half + (random.draw() % half as u64) as usize
+}
+
 impl Checkpoints {
-    pub(super) fn new(entries: u64, heap_bytes: u64) -> Self {
-        Self { entries, heap_bytes: heap_bytes.max(1), begun: None, not_before: None }
+    pub(super) fn new(entries: u64, heap_bytes: u64, seed: u64) -> Self {
+        let mut random = SplitMix64::new(seed);
+        Self {
+            entries,
+            heap_bytes: heap_bytes.max(1),
+            log_bytes: first_log_bytes(&mut random),
+            is_log_full: false,
+            random,
+            begun: None,
+            not_before: None,
+        }
     }
 
     /// Whether a checkpoint should begin. One that found the disk full is retried on a timer, to notice when space is freed.
@@ -52,7 +76,8 @@ impl Checkpoints {
         may_free_space: bool,
     ) -> bool {
         let elapsed = now.duration_since(*self.begun.get_or_insert(now));
-        let is_due = since.bytes >= CHECKPOINT_LOG_BYTES
+        self.is_log_full = since.bytes >= self.log_bytes;
+        let is_due = self.is_log_full
             || since.entries >= self.entries
             || sizes.unwritten_bytes >= self.heap_bytes
             || since.bytes >= limits::LAST_CHECKPOINT_LOG_BYTES && elapsed >= CHECKPOINT_INTERVAL
@@ -79,7 +104,13 @@ impl Checkpoints {
     }
 
     pub(super) fn begin(&mut self, now: Instant) {
-        (self.begun, self.not_before) = (Some(now), None);
+        self.begun = Some(now);
+        self.not_before = None;
+        // Other causes, such as the number of entries, are the same on all members.
+        self.log_bytes = match self.is_log_full {
+            true => CHECKPOINT_LOG_BYTES,
+            false => first_log_bytes(&mut self.random),
+        };
     }
 
     /// How long ago the last checkpoint began.
@@ -96,5 +127,34 @@ impl Checkpoints {
     pub(super) fn failed(&mut self, now: Instant, retries_at_once: bool) {
         let pause = if retries_at_once { Duration::ZERO } else { limits::CHECKPOINT_RETRY };
         self.not_before = Some(now + pause);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_begin_their_checkpoints_at_different_entries_but_equally_often() {
+        let now = Instant::now();
+        let mebibytes_until_next = |checkpoints: &mut Checkpoints| {
+            let is_due = |mebibytes: &usize| {
+                let since = LogSize { bytes: mebibytes << 20, entries: 0 };
+                checkpoints.is_due(now, since, &Statistics::default(), false)
+            };
+            let mebibytes = (1..100).find(is_due).expect("a checkpoint");
+            checkpoints.begin(now);
+            mebibytes
+        };
+        let mut firsts = std::collections::BTreeSet::new();
+        for seed in 0..20 {
+            let mut checkpoints = Checkpoints::new(u64::MAX, u64::MAX, seed);
+            firsts.insert(mebibytes_until_next(&mut checkpoints));
+            assert_eq!(mebibytes_until_next(&mut checkpoints), 24);
+        }
+        assert!(
+            firsts.len() > 5 && firsts.iter().all(|first| (12..=24).contains(first)),
+            "{firsts:?}"
+        );
     }
 }

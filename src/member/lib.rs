@@ -151,7 +151,11 @@ impl<W: World> Member<W> {
         driver.campaign_if_alone()?;
         world.require_version(driver.required_version());
         let now = world.now();
-        let checkpoints = Checkpoints::new(settings.checkpoint_entries, settings.bounds.heap_bytes);
+        let checkpoints = Checkpoints::new(
+            settings.checkpoint_entries,
+            settings.bounds.heap_bytes,
+            settings.random,
+        );
         let mut member = Self {
             peers: Peers::default(),
             health: Health::default(),

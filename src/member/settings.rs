@@ -29,7 +29,7 @@ pub struct Settings {
     pub quota: Quota,
     /// All members must have understood a higher cluster version for this long before the leader raises it.
     pub upgrade_after: Duration,
-    /// An unpredictable number, from which a leader draws the history of a cluster that has none.
+    /// An unpredictable number, from which a leader draws the history of a cluster that has none. It also staggers checkpoints.
     pub random: u64,
     /// A request that takes longer than this is logged as slow.
     pub slow_request: Duration,
