@@ -184,6 +184,8 @@ elif [ "${1:-}" = kubernetes ]; then
     step etcd install_packages etcd
     step takeover tools/kubernetes/up --programs "${CARGO_TARGET_DIR:-target}/debug" tools/kubernetes/test-takeover \
         "$(dirname "$(command -v etcd)")"
+    step kubeadm tools/kubernetes/up --programs "${CARGO_TARGET_DIR:-target}/debug" --kubeadm "$(dirname "$(command -v etcd)")" \
+        tools/kubernetes/test-kubeadm
 else
     # The build reports it if this fails.
     cargo fetch --locked --target "$(rustc --print host-tuple)" >/dev/null 2>&1 &
