@@ -156,23 +156,9 @@ impl<D: Disk> Repair<D> {
             let Some(offer) = around.request(peer, wanted).await.and_then(Offer::decode) else {
                 continue;
             };
-            let Arrived { message, incoming } = match around.receive(peer).await {
-                Ok(arrived) => arrived,
-                Err(reason) => {
-                    tracing::warn!(%peer, "no snapshot for the repair: {reason}");
-                    continue;
-                }
-            };
-            let at = message.get_snapshot().get_metadata();
-            let is_fresh = message.term == offer.term.0 && at.term == offer.term.0;
-            let is_wanted = match wanted {
-                Wanted::Snapshot { floor, .. } => at.index >= floor.0,
-                _ => is_fresh && at.index >= offer.index.0,
-            };
-            if !is_wanted {
-                incoming.discard().await;
+            let Some(incoming) = receive_offered(around, peer, wanted, offer).await else {
                 continue;
-            }
+            };
             self.replace_store(incoming).await?;
             if wanted == Wanted::FreshSnapshot {
                 self.findings.log = LogState::Renewed;
@@ -221,6 +207,35 @@ impl<D: Disk> Repair<D> {
         let store = Store::open(storage::read(&self.files.store, &mut Vec::new()).await?);
         self.findings.store = Ok(store.map_err(disk)?.view().stamp());
         Ok(())
+    }
+}
+
+/// Receives the snapshot that `peer` has offered. One for an earlier offer may arrive first. Asking anew then would make this one
+/// arrive first in the next attempt, and so on for ever.
+async fn receive_offered<S: Surroundings>(
+    around: &S,
+    peer: MemberId,
+    wanted: Wanted,
+    offer: Offer,
+) -> Option<urd_engine::Incoming<S::Disk>> {
+    loop {
+        let Arrived { message, incoming } = match around.receive(peer).await {
+            Ok(arrived) => arrived,
+            Err(reason) => {
+                tracing::warn!(%peer, "no snapshot for the repair: {reason}");
+                return None;
+            }
+        };
+        let at = message.get_snapshot().get_metadata();
+        let is_fresh = message.term == offer.term.0 && at.term == offer.term.0;
+        let is_wanted = match wanted {
+            Wanted::Snapshot { floor, .. } => at.index >= floor.0,
+            _ => is_fresh && at.index >= offer.index.0,
+        };
+        if is_wanted {
+            return Some(incoming);
+        }
+        incoming.discard().await;
     }
 }
 
