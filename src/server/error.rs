@@ -42,7 +42,8 @@ pub enum RunError {
     NothingToJoin { reasons: String },
     #[error(
         "the member at {url} is etcd {version}, and members of etcd and of Urd cannot be in one cluster. \
-         docs/migration.md has the ways from etcd to Urd. Remove this member from etcd's cluster if it was added there"
+         Take etcd's members over, or follow them with --migrate-from: see docs/migration.md. Remove this \
+         member from etcd's cluster if it was added there"
     )]
     MemberIsEtcd { url: String, version: String },
     #[error(

@@ -84,6 +84,8 @@ eventually has_no_report 1
 ctl takeover revert --force >"$T/out" 2>&1 || wrong "revert without a member: $(cat "$T/out")"
 for n in 0 2; do
     end_members KILL $n
+    # The carried etcd ends a moment after its parent.
+    eventually eval "! ss -Hlt 'sport = $((P + 10 * n)) or sport = $((C + 10 * n))' | grep -q ." || wrong "etcd survives its carrier"
     URD=$ETCD start_members $n --pre-vote
 done
 eventually at 0 get first >/dev/null 2>&1 || wrong "the former etcd does not work: $(last_words "$T/m0.log")"

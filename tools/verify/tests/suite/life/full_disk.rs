@@ -37,10 +37,12 @@ async fn a_failed_checkpoint_frees_its_space() {
     fill_and_restart(|data| wait_for_segment(data, 2)).await;
 }
 
-/// If the disk is filled while the log prepares a segment, the server removes that, and its space is free again.
+/// Waits until the log has the space of a segment. Otherwise the server would release a part of it when the disk is filled.
 fn wait_for_segment(data: &Path, number: u64) {
     wait_for("the log's next segment", READY_TIMEOUT, || {
-        data.join(format!("member/wal/{number:016x}.segment")).exists().then_some(())
+        let file = |suffix| data.join(format!("member/wal/{number:016x}.{suffix}")).metadata();
+        let found = file("segment").or_else(|_| file("fill")).ok()?;
+        (found.len() == u64::from(urd_base::limits::SEGMENT_BYTES)).then_some(())
     });
 }
 
