@@ -37,8 +37,10 @@ waits() {
     waiting+=($!)
 }
 # More than four connections, so that both shards get some.
-for n in 12 14 16 18 20 22; do waits get "key$n"; done
-waits get --prefix key --consistency s
+for n in 12 14 16 18 20 22; do waits get "key$n" --consistency s; done
+waits get --prefix key
+# These gets must arrive before the writes, which cannot be applied. Later requests wait for them, and may be shed.
+sleep 2
 waits txn <<<$'value("key15") = "other"\n\n\nget key17\n\n'
 waits put key19 new --prev-kv
 waits put key21 --ignore-value
@@ -46,7 +48,7 @@ waits endpoint hashkv
 waits snapshot save "$T/snapshot"
 curl -sNm 20 -d '{"create_request":{"key":"a2V5MTM=","start_revision":2}}' "http://127.0.0.1:$C/v3/watch" >/dev/null &
 pids+=($!)
-sleep 2
+sleep 1
 for _ in 1 2 3 4; do
     for path in livez 'health?serializable=true' metrics; do
         curl -fsm 5 "http://127.0.0.1:$C/$path" >/dev/null || wrong "/$path does not respond"
