@@ -82,7 +82,10 @@ impl Conversion {
 
     /// The revision up to which the engine may compact, if there is one.
     pub fn compactable(&self) -> Option<u64> {
-        u64::try_from(self.compacted.0).ok().filter(|_| self.compacted <= self.complete)
+        if self.compacted > self.complete {
+            return None;
+        }
+        u64::try_from(self.compacted.0).ok()
     }
 
     /// Copies the next changes: at least one, and otherwise about `bytes`.

@@ -61,7 +61,8 @@ pub(super) fn run(setup: &Setup, stop: &Stop) -> Result<Outcome, Error> {
 
     let shared = Arc::new(Mutex::new(Shared { local: None, advice: Advice::Stay }));
     let advise = {
-        let (config, shared) = (config.clone(), Arc::clone(&shared));
+        let config = config.clone();
+        let shared = Arc::clone(&shared);
         move || advise(&config, &shared)
     };
     urd_base::thread::spawn("urd-takeover", advise).map_err(failed)?;

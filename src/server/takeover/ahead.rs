@@ -165,7 +165,11 @@ impl Ahead {
 
     /// Completes the store from the database of the stopped etcd. `None` if the conversion has to begin again.
     pub(super) fn finish(self, source: &import::Source) -> Option<(NewMember, Store)> {
-        assert_eq!(self.owner, source.log.owner, "invariant: the data directory was locked");
+        // The lock does not keep an operator from replacing etcd's files.
+        if self.owner != source.log.owner {
+            tracing::warn!("etcd's log is now another member's: converting all of its data again");
+            return None;
+        }
         match self.conversion.finish(&source.database) {
             Ok(store) => Some((self.member, store)),
             Err(failure) => {
