@@ -19,6 +19,12 @@ pub const VALUE_BYTES_MIN: usize = 1536;
 const KEPT_PARTS: (usize, usize) = (2, 3);
 /// Values with a higher compression ratio are stored uncompressed, so that little data on disk cannot expand to a huge response.
 const SHRINKAGE_MAX: usize = 32;
+/// [`looks_random`] reads so many bytes at so many places of a value.
+const SAMPLE_BYTES: usize = 32;
+const SAMPLES: usize = 16;
+/// A value looks random if two of its bytes are equal less often than with so many equally likely symbols. base64 has 64, and text
+/// and Kubernetes' objects act like 30 at most. Without repetitions, 40 shrink to two thirds.
+const RANDOM_SYMBOLS_MIN: usize = 50;
 
 /// A copy of the put with a compressed value. `None` if that saves too little.
 pub fn put(request: &PutRequest) -> Option<PutRequest> {
@@ -59,8 +65,26 @@ fn compressed(value: &[u8], budget: &mut usize) -> Option<Bytes> {
 fn compress(value: &[u8], out: &mut Vec<u8>) -> bool {
     let (begin, (part, of)) = (out.len(), KEPT_PARTS);
     value.len() >= VALUE_BYTES_MIN
+        && !looks_random(value)
         && compression::compress(value, value.len() / of * part, out)
         && out.len() - begin > value.len() / SHRINKAGE_MAX
+}
+
+/// Whether the bytes of `value` are spread as evenly as those of encrypted data or of base64. zstd would take longer to find that
+/// out than all the rest of a put.
+fn looks_random(value: &[u8]) -> bool {
+    let mut counts = [0_usize; 256];
+    let mut equal_pairs = 0;
+    let mut sampled = 0;
+    for part in value.chunks(value.len().div_ceil(SAMPLES)) {
+        for byte in part.iter().take(SAMPLE_BYTES) {
+            let count = &mut counts[usize::from(*byte)];
+            equal_pairs += *count;
+            *count += 1;
+            sampled += 1;
+        }
+    }
+    equal_pairs * RANDOM_SYMBOLS_MIN < sampled * (sampled - 1) / 2
 }
 
 /// The form in which to store an imported value: compressed into `buffer` if that saves enough, or else unchanged.

@@ -39,6 +39,10 @@ fn only_long_and_regular_values_are_compressed() {
     assert!(saves(text(1536)) && !saves(text(1535)), "from this length on");
     let mut random = fastrand::Rng::with_seed(1);
     assert!(!saves((0..9000).map(|_| random.u8(..)).collect()), "random bytes");
+    assert!(!saves((0..9000).map(|_| random.alphanumeric() as u8).collect()), "like base64");
+    assert!(saves((0..9000).map(|_| random.digit(16) as u8).collect()), "hexadecimal");
+    let with_secret = text(7000).into_iter().chain((0..2000).map(|_| random.u8(..)));
+    assert!(saves(with_secret.collect()), "an object with a random part");
     assert!(!saves(vec![0; 9000].into()), "a reader would need far more memory than the store");
     assert!(!saves(text((1 << 20) + 1)), "a shard would take too long");
 
