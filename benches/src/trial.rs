@@ -8,8 +8,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
-use urd_tools::process::Child;
+use std::time::{Duration, Instant};
+use urd_tools::process::{Child, proc_number};
 use urd_tools::report::Report;
 
 /// Without it, lasting loads would use up the default quota.
@@ -18,10 +18,12 @@ pub const QUOTA: &str = "--quota-backend-bytes=107374182400";
 const LOAD_TIMEOUT: Duration = Duration::from_secs(1200);
 /// The warm-up before the measurement is one of so many parts of the load.
 const WARM_UP_PARTS: u32 = 20;
+/// Time for the background work of a start to end, before a server counts as idle.
+const SETTLING_TIME: Duration = Duration::from_secs(2);
 const CONNECTIONS_PER_SECOND: u32 = 500;
 
 /// The result of a trial.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Trial {
     /// Only the requests that have succeeded count here, and in the latencies.
     pub requests_per_second: f64,
@@ -30,6 +32,10 @@ pub struct Trial {
     pub p99_us: f64,
     pub p99_9_us: f64,
     pub server_cpu_us_per_request: f64,
+    /// The same CPU time, in percent of one core.
+    pub server_cpu_percent: f64,
+    /// What a member writes to its disk, on average.
+    pub written_bytes_per_request: f64,
     pub load_cpu_us_per_request: f64,
     pub peak_resident_mib: f64,
 }
@@ -84,15 +90,25 @@ impl Generator {
         (members, security): (usize, Security),
     ) -> io::Result<Trial> {
         let server = Cluster::start(program, root, members, &[QUOTA], security)?;
+        if workload.operation == Operation::Idle {
+            return idle(&server, workload);
+        }
         self.fill(&server, workload)?;
         let warm_up = [workload.divided(WARM_UP_PARTS).arguments(), vec!["--seed=2".into()]];
-        self.run(&server, workload, &warm_up.concat())?;
+        let warm_up = self.run(&server, workload, &warm_up.concat())?;
+        let workload = &match workload.operation {
+            Operation::PutAtHalfRate => workload.at_rate(warm_up.requests_per_second as u64 / 2),
+            _ => *workload,
+        };
         // Dropping it ends it.
         let _connections = match workload.operation {
             Operation::PutBesideConnections => Some(self.connections(&server, workload)?),
             _ => None,
         };
+        let written = || server.each(|pid| proc_number(pid, "io", "write_bytes:"));
+        let written_begin = written()?;
         let cpu_begin = server.cpu_time()?;
+        let begin = Instant::now();
         let report = self.run(&server, workload, &workload.arguments())?;
         let cpu = server.cpu_time()?.saturating_sub(cpu_begin);
         let microseconds = |nanoseconds: u64| nanoseconds as f64 / 1000.0;
@@ -103,6 +119,9 @@ impl Generator {
             p99_us: microseconds(report.latency.p99),
             p99_9_us: microseconds(report.latency.p99_9),
             server_cpu_us_per_request: cpu.as_secs_f64() * 1e6 / report.requests as f64,
+            server_cpu_percent: 100.0 * cpu.div_duration_f64(begin.elapsed()),
+            written_bytes_per_request: (written()? - written_begin) as f64
+                / (report.requests as f64 * members as f64),
             load_cpu_us_per_request: report.cpu_us_per_request,
             peak_resident_mib: server.peak_resident_bytes()? as f64 / f64::from(1 << 20),
         })
@@ -149,6 +168,19 @@ impl Generator {
             .stderr(Stdio::null());
         Child::spawn(&mut command)
     }
+}
+
+/// Measures the CPU that `server` takes without requests.
+fn idle(server: &Cluster, workload: &Workload) -> io::Result<Trial> {
+    let time = match workload.extent {
+        Extent::Burst(_) => SETTLING_TIME,
+        Extent::Lasting(time) => time,
+    };
+    std::thread::sleep(SETTLING_TIME);
+    let begin = server.exact_cpu_time()?;
+    std::thread::sleep(time);
+    let cpu = server.exact_cpu_time()?.saturating_sub(begin);
+    Ok(Trial { server_cpu_percent: 100.0 * cpu.div_duration_f64(time), ..Trial::default() })
 }
 
 fn time_max(workload: &Workload) -> Duration {

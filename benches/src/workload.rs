@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-/// Keys have 8 bytes, values 256.
+/// Keys have 8 bytes, and values 256 unless a load says otherwise.
 const KEY_BYTES: usize = 8;
-const VALUE_BYTES: usize = 256;
-/// Puts in a transaction of the load that creates the keys.
+const VALUE_BYTES: u64 = 256;
+/// Bounds of a transaction of the load that creates the keys.
 const FILL_PUTS: u64 = 100;
+const FILL_BYTES: u64 = 1 << 20;
 /// A lasting load of puts compacts so many times.
 const COMPACTIONS: u32 = 4;
 
@@ -15,6 +16,12 @@ pub enum Operation {
     Put,
     LinearizableRange,
     SerializableRange,
+    /// Puts at half of the rate that the same server reaches without a limit.
+    PutAtHalfRate,
+    /// The calls of Kubernetes' API servers, with watchers but without lists.
+    Kubernetes,
+    /// No requests.
+    Idle,
     /// New connections, each closed at once.
     Connect,
     /// Puts, while another load generator makes new connections.
@@ -51,6 +58,7 @@ pub struct Workload {
     pub extent: Extent,
     /// The store has this number of keys before the load. Each request has a random one.
     pub keys: u64,
+    pub value_bytes: u64,
 }
 
 impl Workload {
@@ -61,8 +69,27 @@ impl Workload {
         [conns, clients]: [u32; 2],
         total: u64,
     ) -> Workload {
-        let (target, extent) = (Target::All, Extent::Burst(total));
-        Workload { name, operation, target, conns, clients, rate: 0, extent, keys: 100_000 }
+        Workload {
+            name,
+            operation,
+            target: Target::All,
+            conns,
+            clients,
+            rate: 0,
+            extent: Extent::Burst(total),
+            keys: 100_000,
+            value_bytes: VALUE_BYTES,
+        }
+    }
+
+    /// The same load with larger values, and as many times fewer keys.
+    pub const fn with_values(self, value_bytes: u64) -> Workload {
+        Workload { value_bytes, keys: self.keys * self.value_bytes / value_bytes, ..self }
+    }
+
+    /// Whether it has one client, which sends as fast as it can.
+    pub fn is_lone(&self) -> bool {
+        self.clients == 1 && self.rate == 0
     }
 
     /// The same load on the leader only.
@@ -85,15 +112,23 @@ impl Workload {
 
     pub fn arguments(&self) -> Vec<String> {
         let keys = format!("--key-size={KEY_BYTES} --key-space-size={}", self.keys);
-        let put = format!("put {keys} --val-size={VALUE_BYTES}");
-        let command = match (self.operation, self.extent) {
-            (Operation::Connect, _) => "connect".into(),
-            (Operation::LinearizableRange, _) => format!("range {keys} --consistency=l"),
-            (Operation::SerializableRange, _) => format!("range {keys} --consistency=s"),
-            (Operation::Put | Operation::PutBesideConnections, Extent::Burst(_)) => put,
-            (Operation::Put | Operation::PutBesideConnections, Extent::Lasting(time)) => {
-                format!("{put} --compact-interval={}ms", (time / COMPACTIONS).as_millis())
-            }
+        let values = format!("--val-size={}", self.value_bytes);
+        let compactions = |flag| match self.extent {
+            Extent::Burst(_) => String::new(),
+            Extent::Lasting(time) => format!("--{flag}={}ms", (time / COMPACTIONS).as_millis()),
+        };
+        let command = match self.operation {
+            Operation::Connect => "connect".into(),
+            Operation::LinearizableRange => format!("range {keys} --consistency=l"),
+            Operation::SerializableRange => format!("range {keys} --consistency=s"),
+            Operation::Put
+            | Operation::PutAtHalfRate
+            | Operation::PutBesideConnections
+            | Operation::Idle => format!("put {keys} {values} {}", compactions("compact-interval")),
+            Operation::Kubernetes => format!(
+                "kubernetes --objects=1000 --list-weight=0 {values} {}",
+                compactions("compaction-interval")
+            ),
         };
         let Workload { conns, clients, rate, .. } = self;
         let extent = match self.extent {
@@ -108,7 +143,8 @@ impl Workload {
 
     /// The load that creates the keys. Transactions do that much faster, but not every server has them.
     pub fn fill(&self, has_transactions: bool) -> Vec<String> {
-        let (keys, puts) = (self.keys, self.keys.min(FILL_PUTS));
+        let Workload { keys, value_bytes, .. } = *self;
+        let puts = keys.min(FILL_PUTS).min(FILL_BYTES / value_bytes);
         let command = match has_transactions {
             true => {
                 format!("txn-put --clients=32 --txn-ops={puts} --total={}", keys.div_ceil(puts))
@@ -116,7 +152,7 @@ impl Workload {
             false => format!("put --clients=1000 --sequential-keys --total={keys}"),
         };
         words(&format!(
-            "{command} --conns=4 --key-size={KEY_BYTES} --val-size={VALUE_BYTES} --key-space-size={keys}"
+            "{command} --conns=4 --key-size={KEY_BYTES} --val-size={value_bytes} --key-space-size={keys}"
         ))
     }
 }

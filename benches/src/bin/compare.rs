@@ -27,11 +27,14 @@ use urd_benches::floor;
 use urd_benches::statistics::Sample;
 use urd_benches::table::{Table, figure};
 use urd_benches::trial::{Flags, Generator, Trial};
+use urd_benches::workload::Operation::{
+    Idle, Kubernetes, LinearizableRange, Put, PutAtHalfRate, SerializableRange,
+};
 use urd_benches::workload::{Extent, Operation, Workload};
 
 /// Runs the same load on etcd and on Urd, and prints the ratios.
 ///
-/// Each load lasts a minute, on a million keys with values of 256 bytes. Requests have random keys, and puts are compacted
+/// Each load lasts a minute, on a million keys with values of 256 bytes, or fewer larger ones. Requests have random keys, and puts are compacted
 /// meanwhile. The load generator and all members run on this machine and share its cores and disk. So the figures compare the
 /// costs of both servers. They do not show the speed of a cluster on several machines. CPU and memory are sums over the
 /// members.
@@ -57,9 +60,9 @@ struct Cli {
     /// Measure bursts: at most 200,000 requests to 100,000 keys, without compactions. They flatter every server
     #[arg(long, conflicts_with = "seconds")]
     burst: bool,
-    /// Number of members; more than one has the loads for clusters
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=7))]
-    members: u32,
+    /// Numbers of members, each with a table; more than one member has the loads for clusters
+    #[arg(long, default_value = "1,3", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=7))]
+    members: Vec<u32>,
     /// Encrypt all connections, and add loads of new connections
     #[arg(long)]
     tls: bool,
@@ -78,50 +81,62 @@ enum Output {
     Json,
 }
 
-/// The keys of a lasting load.
-const KEYS: u64 = 1_000_000;
+/// A lasting load has so many times the keys of a burst.
+const LASTING_KEYS: u64 = 10;
 
 /// Loads for single servers, as bursts.
-const WORKLOADS: [Workload; 4] = [
-    Workload::new("put, 1 connection, 1 client", Operation::Put, [1, 1], 5_000),
-    Workload::new("put, 100 connections, 1000 clients", Operation::Put, [100, 1000], 200_000),
+const WORKLOADS: &[Workload] = &[
+    Workload::new("put, 1 connection, 1 client", Put, [1, 1], 5_000),
+    Workload::new("put, 100 connections, 1000 clients", Put, [100, 1000], 200_000),
+    Workload::new("put at half of that rate", PutAtHalfRate, [100, 1000], 200_000),
+    Workload::new("put, 1000 connections, 1000 clients", Put, [1000, 1000], 100_000),
     Workload::new(
         "linearizable get, 100 connections, 1000 clients",
-        Operation::LinearizableRange,
+        LinearizableRange,
         [100, 1000],
         200_000,
     ),
     Workload::new(
+        "linearizable get, 1000 connections, 1000 clients",
+        LinearizableRange,
+        [1000, 1000],
+        100_000,
+    ),
+    Workload::new(
         "serializable get, 100 connections, 1000 clients",
-        Operation::SerializableRange,
+        SerializableRange,
         [100, 1000],
         200_000,
     ),
 ];
 
 /// Loads for clusters, as bursts.
-const CLUSTER_WORKLOADS: [Workload; 4] = [
-    Workload::new("put to the leader, 1 connection, 1 client", Operation::Put, [1, 1], 2_000)
+const CLUSTER_WORKLOADS: &[Workload] = &[
+    Workload::new("idle", Idle, [0, 0], 0),
+    Workload::new("100 puts a second to the leader", Put, [1, 10], 500).to_leader().at_rate(100),
+    Workload::new("1000 puts a second to the leader", Put, [10, 10], 5_000)
+        .to_leader()
+        .at_rate(1_000),
+    Workload::new("put to the leader, 1 connection, 1 client", Put, [1, 1], 2_000).to_leader(),
+    Workload::new("put to the leader, 100 connections, 1000 clients", Put, [100, 1000], 100_000)
         .to_leader(),
-    Workload::new(
-        "put to the leader, 100 connections, 1000 clients",
-        Operation::Put,
-        [100, 1000],
-        100_000,
-    )
-    .to_leader(),
-    Workload::new(
-        "put to all members, 100 connections, 1000 clients",
-        Operation::Put,
-        [100, 1000],
-        100_000,
-    ),
+    Workload::new("put to all members, 100 connections, 1000 clients", Put, [100, 1000], 100_000),
     Workload::new(
         "linearizable get from all members, 100 connections, 1000 clients",
-        Operation::LinearizableRange,
+        LinearizableRange,
         [100, 1000],
         100_000,
     ),
+    Workload::new("put of 4 KiB to the leader, 100 clients", Put, [100, 100], 20_000)
+        .to_leader()
+        .with_values(4 << 10),
+    Workload::new("put of 16 KiB to the leader, 100 clients", Put, [100, 100], 10_000)
+        .to_leader()
+        .with_values(16 << 10),
+    Workload::new("Kubernetes, objects of 2 KB, 100 clients", Kubernetes, [3, 100], 20_000)
+        .with_values(2_000),
+    Workload::new("Kubernetes, objects of 20 KB, 100 clients", Kubernetes, [3, 100], 10_000)
+        .with_values(20_000),
 ];
 
 /// Additional loads with `--tls`. Each new connection counts as a request.
@@ -140,13 +155,15 @@ const TLS_WORKLOADS: [Workload; 2] = [
 type Metric = (&'static str, fn(&Trial) -> f64);
 
 /// In the order of the output.
-const METRICS: [Metric; 8] = [
+const METRICS: [Metric; 10] = [
     ("requests/s", |trial| trial.requests_per_second),
     ("failed requests", |trial| trial.failed as f64),
     ("p50 us", |trial| trial.p50_us),
     ("p99 us", |trial| trial.p99_us),
     ("p99.9 us", |trial| trial.p99_9_us),
     ("server CPU us/request", |trial| trial.server_cpu_us_per_request),
+    ("server CPU % of a core", |trial| trial.server_cpu_percent),
+    ("written bytes/request", |trial| trial.written_bytes_per_request),
     ("peak RSS MiB", |trial| trial.peak_resident_mib),
     ("load generator CPU us/request", |trial| trial.load_cpu_us_per_request),
 ];
@@ -170,6 +187,8 @@ struct Results {
 struct Row {
     workload: &'static str,
     clients: u32,
+    #[serde(skip)]
+    is_lone: bool,
     /// By metric, in the order of the programs.
     metrics: BTreeMap<&'static str, Vec<Sample>>,
 }
@@ -191,29 +210,47 @@ fn compare(cli: &Cli) -> io::Result<()> {
     let root = cli.flags.data_root.clone();
     let root = root.unwrap_or_else(|| cargo::target_directory().join("compare"));
     std::fs::create_dir_all(&root)?;
-    let all = if cli.members == 1 { WORKLOADS } else { CLUSTER_WORKLOADS };
-    let further = if cli.tls { &TLS_WORKLOADS[..] } else { &[] };
-    let workloads = cli.flags.choose(&[&all[..], further].concat())?;
-    let (extent, parts) =
-        (Extent::Lasting(Duration::from_secs(cli.seconds)), if cli.flags.quick { 10 } else { 1 });
-    let lasting = |burst| Workload { extent, keys: KEYS / u64::from(parts), ..burst };
-    let sized = |burst| if cli.burst { burst } else { lasting(burst) }.divided(parts);
-    let workloads: Vec<Workload> = workloads.into_iter().map(sized).collect();
     let security = if cli.tls { Security::Tls } else { Security::Plain };
-    let shape = (cli.members as usize, security);
-    let results = measure(&programs, &generator, &root, &workloads, cli.rounds, shape)?;
-    match cli.output {
-        Output::Json => println!("{}", serde_json::to_string_pretty(&results)?),
-        Output::Markdown => print_markdown(&results),
+    // `--only` must name a load, but not one for each number of members.
+    let all: Vec<Workload> = cli.members.iter().flat_map(|it| offered(cli, *it)).collect();
+    let chosen = cli.flags.choose(&all)?;
+    for &members in &cli.members {
+        let mut workloads = offered(cli, members);
+        workloads.retain(|workload| chosen.contains(workload));
+        if workloads.is_empty() {
+            continue;
+        }
+        let shape = (members as usize, security);
+        let results = measure(&programs, &generator, &root, &workloads, cli.rounds, shape)?;
+        match cli.output {
+            Output::Json => println!("{}", serde_json::to_string_pretty(&results)?),
+            Output::Markdown => print_markdown(&results),
+        }
     }
     Ok(())
+}
+
+/// All loads for so many members, with the sizes that the flags ask for.
+fn offered(cli: &Cli, members: u32) -> Vec<Workload> {
+    let usual = if members == 1 { WORKLOADS } else { CLUSTER_WORKLOADS };
+    let further = if cli.tls { &TLS_WORKLOADS[..] } else { &[] };
+    let parts = if cli.flags.quick { 10 } else { 1 };
+    let sized = |burst: &Workload| {
+        if cli.burst {
+            return burst.divided(parts);
+        }
+        let extent = Extent::Lasting(Duration::from_secs(cli.seconds));
+        let keys = burst.keys * LASTING_KEYS / u64::from(parts);
+        Workload { extent, keys, ..*burst }.divided(parts)
+    };
+    usual.iter().chain(further).map(sized).collect()
 }
 
 /// The program that is compared with all others comes last.
 fn programs(cli: &Cli) -> io::Result<Vec<Program>> {
     let has_own_flags = cli.peer.iter().find(|peer| peer.has_own_flags());
-    if let Some(Program { name, .. }) = has_own_flags.filter(|_| cli.members > 1 || cli.tls) {
-        let text = format!("--peer {name} uses $PORT, so it can have neither --members nor --tls");
+    if let Some(Program { name, .. }) = has_own_flags.filter(|_| cli.members != [1] || cli.tls) {
+        let text = format!("--peer {name} uses $PORT, so it needs --members 1, and no --tls");
         return Err(io::Error::other(text));
     }
     let etcd = (!cli.epoll).then(|| cargo::etcd(&cli.etcd)).transpose()?;
@@ -244,7 +281,7 @@ fn measure(
                 let program = &programs[nth];
                 let trial = generator.trial(program, workload, root, (members, security))?;
                 // A shared disk has slow minutes, so the floor is measured directly after the trial.
-                if workload.clients == 1 {
+                if workload.is_lone() {
                     floors.push(floor::measure(root, members)?);
                 }
                 eprintln!(
@@ -280,7 +317,12 @@ fn row(workload: &Workload, of_programs: &[Vec<Trial>]) -> Row {
         let sample = |trials: &Vec<Trial>| Sample::of(trials.iter().map(metric).collect());
         (*name, of_programs.iter().filter_map(sample).collect())
     });
-    Row { workload: workload.name, clients: workload.clients, metrics: metrics.collect() }
+    Row {
+        workload: workload.name,
+        clients: workload.clients,
+        is_lone: workload.is_lone(),
+        metrics: metrics.collect(),
+    }
 }
 
 fn print_markdown(results: &Results) {
@@ -333,7 +375,7 @@ fn print_floor(results: &Results) {
         "Bare members with the same writes and round trips have a p50 of {} us.",
         spread(floor)
     );
-    for row in results.rows.iter().filter(|row| row.clients == 1) {
+    for row in results.rows.iter().filter(|row| row.is_lone) {
         for (program, p50) in results.programs.iter().zip(&row.metrics[P50]) {
             println!(
                 "{}, {program}: {} times that.",
