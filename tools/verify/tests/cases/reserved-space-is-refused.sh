@@ -38,10 +38,13 @@ for _ in 1 2 3; do etcdctl put a 1 >/dev/null || wrong "a put fails"; done
 eventually shows 'urd_disk_checkpoint_duration_seconds_count [1-9]' || wrong "no checkpoint: $(last_words)"
 
 fill none
+# The entries of the start decide which of these puts begins a checkpoint. Puts after its failure are refused.
 for n in 1 2 3; do
     large_put "tree$n"
-    wait "$!" || wrong "a put fails although the log has space"
+    wait "$!" || break
+    written=tree$n
 done
+[ -n "${written:-}" ] || wrong "a put fails although the log has space"
 eventually grep -q 'the disk is full: write .*/tree/' "$T/m.log" || wrong "a checkpoint does not wait for space: $(last_words)"
 rm "$T/data/ballast"
 eventually grep -q 'the disk has space again' "$T/m.log" || wrong "the checkpoint does not go on: $(last_words)"
@@ -65,5 +68,5 @@ eventually shows 'urd_disk_full 1' || wrong "the log does not wait again: $(last
 stop
 rm "$T/data/ballast"
 serve
-is a 2 && is tree3 20001 && is c 2 && is b 0 || wrong "other data after a restart"
+is a 2 && is "$written" 20001 && is c 2 && is b 0 || wrong "other data after a restart"
 right
