@@ -21,7 +21,7 @@ fn main() {
     for in_flight in [1, 8] {
         let name = format!("log append, {in_flight} in flight");
         micro.run(&name, 20_000, fresh, |directory, operations| {
-            let executor = Executor::for_shard().expect("an executor");
+            let executor = Executor::new().expect("an executor");
             executor.run(append(directory.path(), operations, in_flight))
         });
     }

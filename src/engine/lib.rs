@@ -34,7 +34,6 @@ mod change;
 mod check;
 mod cpu;
 mod damage;
-mod direct;
 mod directory;
 mod engine;
 mod history;

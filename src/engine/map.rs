@@ -25,7 +25,7 @@ static UNMAPPER: LazyLock<mpsc::Sender<Mmap>> = LazyLock::new(|| {
 pub(crate) struct Map {
     map: Option<Mmap>,
     path: PathBuf,
-    /// The mapped file, opened again with `O_DIRECT` at the first [direct read](crate::direct). `None` if that failed.
+    /// The mapped file, opened again with `O_DIRECT` at the first direct read. `None` if that failed.
     direct: OnceLock<Option<File>>,
 }
 

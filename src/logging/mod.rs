@@ -126,8 +126,7 @@ fn filter(level: Level) -> Targets {
     let level = LevelFilter::from(level);
     Targets::new()
         .with_target("urd", level)
-        // Silence glommio: at every start it logs a harmless error that the WAL's files do not support polled I/O. Errors that
-        // matter are not lost, since glommio's functions also return them.
+        // Silence glommio: it warns if it cannot register its buffers, which Urd does not use.
         .with_target("glommio", LevelFilter::OFF)
         .with_default(level.min(LevelFilter::WARN))
 }

@@ -197,7 +197,7 @@ fn read_part(view: &View, batch: Arc<Batch>, part: Range<usize>) -> Prepared {
     // and so need them in the page cache.
     let is_put = |it: &Command| matches!(it, Command::Put(_) | Command::CompressedPut(_));
     let are_puts = batch.commands()[part.clone()].iter().all(is_put);
-    let from = if are_puts { Residence::DiskUncached } else { Residence::Disk };
+    let from = if are_puts { Residence::uncached_if_possible() } else { Residence::Disk };
     let look_ups = view.look_up(&batch, part.clone(), from);
     for command in &batch.commands()[part] {
         store::prefetch(view, command, PREFETCH_BYTES_PER_COMMAND);

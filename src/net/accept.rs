@@ -24,7 +24,7 @@ pub async fn accept(listener: Listener, scope: Scope, take: impl Fn(AcceptedTcpS
         match listener.accept().await {
             Ok(accepted) if descriptors::has_spare(scope) => take(accepted),
             Ok(accepted) => {
-                drop(accepted.bind_to_executor());
+                drop(accepted);
                 if Instant::now() >= next_warning {
                     next_warning = Instant::now() + WARNING_INTERVAL;
                     tracing::warn!(

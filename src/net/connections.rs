@@ -14,7 +14,6 @@ use slab::Slab;
 use urd_base::limits;
 use urd_runtime::{self as runtime, Timer};
 
-use super::busy_poll::LastPolled;
 use super::control::Control;
 use super::deadline::{self, Deadlines};
 use super::handshakes::Handshakes;
@@ -38,7 +37,6 @@ pub struct Connections {
     /// Connections that have used up the bytes or requests of one poll, and are woken after the executor has checked for I/O.
     busy: RefCell<Vec<Rc<Control>>>,
     held_acks: Rc<HeldAcks>,
-    pub(super) last_polled: LastPolled,
     slow_calls: RefCell<Option<Rc<SlowCalls>>>,
     handshakes: Rc<Handshakes>,
     started: Instant,
@@ -80,7 +78,6 @@ impl Connections {
             send_buffers: RefCell::new(Vec::new()),
             busy: RefCell::default(),
             held_acks: Rc::default(),
-            last_polled: LastPolled::default(),
             slow_calls: RefCell::default(),
             handshakes: Rc::default(),
             started: Instant::now(),
@@ -226,7 +223,7 @@ impl Connections {
     }
 
     /// Wakes a connection that has yielded at its per-poll limit of bytes or requests, once the executor has polled the other
-    /// sockets. If the connection's task woke itself, the executor would not poll them for up to 100 ms.
+    /// sockets. If the connection's task woke itself, the executor would not poll them for milliseconds.
     pub(super) fn continue_later(self: &Rc<Self>, control: &Rc<Control>) {
         if control.is_busy.replace(true) {
             return;

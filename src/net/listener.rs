@@ -152,8 +152,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Waits for the next connection. The caller must call [`AcceptedTcpStream::bind_to_executor`], on any executor, or the
-    /// descriptor stays open.
+    /// Waits for the next connection.
     ///
     /// Errors of a single connection are skipped. If the process has no free descriptors, this waits for one. Any other
     /// error means that the listening socket cannot be used any more.

@@ -25,7 +25,6 @@
 
 mod accept;
 mod acks;
-mod busy_poll;
 mod connection;
 mod connections;
 mod control;

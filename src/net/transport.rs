@@ -11,11 +11,8 @@ use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
 
 use futures_lite::io::{AsyncRead, AsyncWrite};
-use rustix::io::Errno;
-use rustix::net::{RecvFlags, recv};
 use urd_runtime::TcpStream;
 
 use super::connections::Connections;
@@ -138,30 +135,6 @@ impl Transport {
             Poll::Ready(Err(_)) => {}
         }
         received
-    }
-
-    /// Busy-polls the socket until bytes arrive, for `time` at most, and blocks the thread meanwhile. `take` gets the bytes.
-    /// Returns whether there were any. Must not be called on a TLS connection.
-    pub(super) fn wait(&self, time: Duration, take: impl FnOnce(&[u8])) -> bool {
-        let begun = Instant::now();
-        RECEIVE_BUFFER.with_borrow_mut(|buffer| {
-            loop {
-                let flags = RecvFlags::DONTWAIT;
-                let result = recv(self.inner.borrow().stream.inner(), &mut buffer[..], flags);
-                match result {
-                    Ok((received, _)) if received > 0 => {
-                        self.control.on_received(self.connections.tick());
-                        add(&self.connections.statistics().received_bytes, received as u64);
-                        take(buffer.get(..received).unwrap_or_default());
-                        return true;
-                    }
-                    // Yield between attempts to receive: a local client may need this CPU to send its request.
-                    Err(Errno::AGAIN) if begun.elapsed() < time => std::thread::yield_now(),
-                    // Stop busy-polling on timeout, EOF or error. The next regular read finds the EOF or the error again.
-                    _ => return false,
-                }
-            }
-        })
     }
 
     /// Reads at most `bytes_max` bytes from the socket, and passes them to `take`. Returns their number, which is 0 at EOF.

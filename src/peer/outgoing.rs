@@ -9,7 +9,7 @@ use urd_base::limits;
 use urd_base::version::Range;
 use urd_client::tls::Identity;
 use urd_member::admission::Card;
-use urd_runtime::{self as runtime, sleep};
+use urd_runtime::{self as runtime, next_tick, sleep, tick};
 
 use super::address::Address;
 use super::connection::{Broken, Reader, Writer, connect, halves};
@@ -329,7 +329,11 @@ impl Remote {
             let early =
                 if may_join { shared.options.ping_interval * 2 / 3 } else { Duration::ZERO };
             if now + early >= ping_at {
-                ping_at = now + shared.options.ping_interval;
+                // The pings of idle connections leave together.
+                ping_at = match may_join {
+                    true => now + shared.options.ping_interval,
+                    false => next_tick(shared.options.ping_interval),
+                };
                 shared.put_ping(&mut out);
             }
             if out.is_empty() {
@@ -367,7 +371,7 @@ impl Remote {
                 return Ok(());
             }
             if !self.requests.has_unsent() {
-                or(self.requests.wake.notified(), sleep(shared.options.ping_interval)).await;
+                or(self.requests.wake.notified(), tick(shared.options.ping_interval)).await;
             }
         }
     }

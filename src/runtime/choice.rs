@@ -7,18 +7,18 @@ use std::fs;
 use std::io;
 use std::sync::OnceLock;
 
+use io_uring::{IoUring, Probe, opcode};
 use rustix::io::Errno;
-use rustix::io_uring::IoringOp;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
 
-use super::rings::TrialRing;
+use super::ring::driver::GLOMMIO_RING_ENTRIES;
+use super::ring::queue::{Level, Ring};
 
 /// The lowest `RLIMIT_MEMLOCK` with which glommio makes an executor.
 const LOCKED_BYTES_MIN: u64 = 512 << 10;
 /// Number of io_uring rings in one of glommio's executors.
-const RINGS: usize = 3;
-const RING_ENTRIES: u32 = 128;
+const GLOMMIO_RINGS: usize = 3;
 
 /// The kernel interface that executors use for I/O: io_uring or epoll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,12 +96,22 @@ pub struct Choice {
     pub io: Io,
     /// Why this process cannot use io_uring. `None` if it uses io_uring, or has not tried to.
     obstacle: Option<NoRing>,
+    /// What the rings use of io_uring. `None` on epoll.
+    level: Option<Level>,
 }
 
 impl Choice {
     fn best(executors: usize) -> Self {
-        let obstacle = check_rings(executors).err();
-        Self { io: if obstacle.is_some() { Io::Epoll } else { Io::Uring }, obstacle }
+        check_rings(executors).map_or_else(|obstacle| Self::epoll(Some(obstacle)), Self::uring)
+    }
+
+    fn uring(level: Level) -> Self {
+        urd_wal::disk::ring::enable();
+        Self { io: Io::Uring, obstacle: None, level: Some(level) }
+    }
+
+    fn epoll(obstacle: Option<NoRing>) -> Self {
+        Self { io: Io::Epoll, obstacle, level: None }
     }
 
     /// Advice for the operator on how to enable io_uring. `None` if it is in use.
@@ -113,10 +123,10 @@ impl Choice {
 
     fn log(&self) {
         let (io, advice) = (self.io, self.advice());
-        match (io, &self.obstacle) {
-            (Io::Uring, _) => tracing::info!(%io, "running on io_uring"),
-            (Io::Epoll, None) => tracing::info!(%io, advice, "running on epoll"),
-            (Io::Epoll, Some(_)) => {
+        match (self.level, &self.obstacle) {
+            (Some(uses), _) => tracing::info!(%io, %uses, "running on io_uring"),
+            (None, None) => tracing::info!(%io, advice, "running on epoll"),
+            (None, Some(_)) => {
                 tracing::warn!(%io, advice, "running on epoll, which is as durable as io_uring but slower");
             }
         }
@@ -133,10 +143,8 @@ static CHOICE: OnceLock<Choice> = OnceLock::new();
 pub fn choose(wanted: Option<Io>, executors: usize) -> Result<(), NoRing> {
     let chosen = match wanted {
         None => Choice::best(executors),
-        Some(Io::Uring) => {
-            check_rings(executors).map(|()| Choice { io: Io::Uring, obstacle: None })?
-        }
-        Some(Io::Epoll) => Choice { io: Io::Epoll, obstacle: None },
+        Some(Io::Uring) => Choice::uring(check_rings(executors)?),
+        Some(Io::Epoll) => Choice::epoll(None),
     };
     CHOICE.get_or_init(|| chosen).log();
     Ok(())
@@ -148,22 +156,24 @@ pub fn choice() -> &'static Choice {
 }
 
 /// Checks that io_uring works, by making as many rings as all executors need: some kernels count rings as a user's locked memory.
-fn check_rings(executors: usize) -> Result<(), NoRing> {
-    let ring = TrialRing::new(RING_ENTRIES)?;
-    // Check that the kernel has the newest io_uring operations that glommio needs. Also try `io_uring_enter`, which seccomp may
-    // forbid even if it allows creating a ring.
-    let newest = [IoringOp::Recv, IoringOp::Openat, IoringOp::Statx];
-    let is_supported = ring.supports(&newest).map_err(|error| match error.kind() {
+fn check_rings(executors: usize) -> Result<Level, NoRing> {
+    let ring = IoUring::new(GLOMMIO_RING_ENTRIES)?;
+    let mut probe = Probe::new();
+    ring.submitter().register_probe(&mut probe).map_err(|error| match error.kind() {
         io::ErrorKind::InvalidInput => NoRing::TooOld,
         _ => error.into(),
     })?;
-    ring.enter()?;
-    if !is_supported {
+    // Try `io_uring_enter`, which seccomp may forbid even if it allows creating a ring.
+    ring.submit()?;
+    // Linux 5.8 has added this operation.
+    if !probe.is_supported(opcode::Tee::CODE) {
         return Err(NoRing::TooOld);
     }
     check_locked_memory()?;
-    let others = (1..RINGS * executors).map(|_| TrialRing::new(RING_ENTRIES));
-    Ok(others.collect::<io::Result<Vec<_>>>().map(drop)?)
+    let glommios = (1..GLOMMIO_RINGS * executors).map(|_| IoUring::new(GLOMMIO_RING_ENTRIES));
+    let _glommios = glommios.collect::<io::Result<Vec<_>>>()?;
+    let _others = (1..executors).map(|_| Ring::new()).collect::<io::Result<Vec<_>>>()?;
+    Ok(Ring::new()?.level())
 }
 
 /// Raises `RLIMIT_MEMLOCK` if it is too low for glommio. Only a privileged process can raise the hard limit.

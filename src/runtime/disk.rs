@@ -1,18 +1,25 @@
 //! Directories for the log and for checkpoints, on this thread's executor.
 
+use std::fs::File;
 use std::io;
 use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
 
 use urd_base::limits;
-use urd_wal::disk::real::{RealDisk, Threads};
+use urd_wal::disk::real::{RealBuffer, RealDisk, Threads};
 
-use super::choice::Io;
-use super::executor::current;
+use super::ring::once;
+use super::ring::queue::{RING, Ring};
 use super::task::spawn_blocking;
 use super::threads::Pool;
 
 /// A disk's threads: one for each log write in flight, one more for a vote, and one that prepares the next segment.
 const THREADS_MAX: usize = limits::LOG_WRITES_IN_FLIGHT + 2;
+
+/// Writes up to this size, such as a lone client's, go to a thread even where io_uring works. Beside busy processes, a durable
+/// write through io_uring often takes until the scheduler's next tick, and that of a thread does not.
+const THREAD_WRITE_BYTES: usize = 4096;
 
 /// A directory on a real file system.
 pub type Disk = RealDisk<DiskThreads>;
@@ -20,18 +27,32 @@ pub type Disk = RealDisk<DiskThreads>;
 /// Opens a directory, creating it if needed. Its I/O threads run on `cpus`, or on the caller's CPUs if `cpus` is empty.
 pub async fn open_disk(path: &Path, cpus: &[usize]) -> io::Result<Disk> {
     let pool = Pool::new("urd-disk", THREADS_MAX, cpus.to_vec());
-    RealDisk::open(path, DiskThreads { pool, has_ring: current() == Io::Uring }).await
+    RealDisk::open(path, DiskThreads { pool, ring: RING.with_borrow(Clone::clone) }).await
 }
 
 /// The thread pool that runs the blocking file operations of a [`Disk`].
 pub struct DiskThreads {
     pool: Pool,
-    has_ring: bool,
+    /// `None` on epoll.
+    ring: Option<Rc<Ring>>,
 }
 
 impl Threads for DiskThreads {
     fn has_ring(&self) -> bool {
-        self.has_ring
+        self.ring.is_some()
+    }
+
+    async fn write(&self, file: Arc<File>, offset: u64, buffer: RealBuffer) -> io::Result<usize> {
+        if let Some(ring) = &self.ring
+            && buffer.as_ref().len() > THREAD_WRITE_BYTES
+        {
+            match once::write(ring, Arc::clone(&file), offset, buffer.clone()).await {
+                // The kernel cancels a write if it cannot start a worker for it.
+                Err(error) if error.raw_os_error() == Some(libc::ECANCELED) => {}
+                written => return written,
+            }
+        }
+        self.run(move || buffer.write_to(&file, offset)).await
     }
 
     fn run<T: Send + 'static>(

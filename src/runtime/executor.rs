@@ -6,34 +6,33 @@ use std::rc::Rc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use glommio::{LocalExecutor, LocalExecutorBuilder};
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::task::coop::unconstrained;
 
+use super::alarm::Alarm;
 use super::choice::{Io, NoRing, choice};
-use super::timer::{EPOLL, Entered, Timers};
-
-/// Bytes of io_uring's registered buffers for file writes: glommio's default for a shard, its minimum for other executors.
-const SHARD_BUFFER_BYTES: usize = 10 << 20;
-const OTHER_BUFFER_BYTES: usize = 64 << 10;
+use super::entered::Entered;
+use super::ring::driver::RingExecutor;
+use super::ring::queue::Ring;
+use super::task::BLOCKING;
+use super::threads::Pool;
+use super::timer::{TIMERS, Timers};
 
 /// The kernel frees the locked memory of closed io_uring rings with a delay. A new executor waits up to this long for it.
 const RING_PATIENCE: Duration = Duration::from_secs(1);
 const RING_RETRY: Duration = Duration::from_millis(20);
 
-/// Whether the calling thread's executor uses io_uring or epoll.
-#[inline]
-pub(super) fn current() -> Io {
-    if EPOLL.with_borrow(Option::is_some) { Io::Epoll } else { Io::Uring }
+/// Runs tasks on the thread that made it. Dropping it drops the tasks that are left.
+pub struct Executor {
+    /// `None` only while the executor is dropped.
+    kind: Option<Kind>,
+    timers: Rc<Timers>,
+    blocking: Rc<Pool>,
 }
 
-/// Runs tasks on the thread that made it.
-pub struct Executor(Kind);
-
 enum Kind {
-    Uring(Box<LocalExecutor>),
-    /// A tokio runtime with its timers. The runtime is `None` only while the executor is dropped.
-    Epoll(Option<Box<LocalRuntime>>, Rc<Timers>),
+    Uring(Box<RingExecutor>),
+    Epoll(Box<LocalRuntime>),
 }
 
 impl Executor {
@@ -45,22 +44,47 @@ impl Executor {
         Self::of(choice().io)
     }
 
-    /// Makes an executor for a shard, with buffers for writes to the log.
-    pub fn for_shard() -> io::Result<Self> {
-        Self::make(choice().io, SHARD_BUFFER_BYTES)
-    }
-
     /// Makes an executor on io_uring or epoll as `io` specifies, regardless of which one the process uses by default.
     pub fn of(io: Io) -> io::Result<Self> {
-        Self::make(io, OTHER_BUFFER_BYTES)
+        let made = match io {
+            Io::Uring => Self::on_uring().map_err(|error| error.to_string()),
+            Io::Epoll => Self::on_epoll().map_err(|error| format!("cannot set up epoll: {error}")),
+        };
+        made.map_err(io::Error::other)
     }
 
-    fn make(io: Io, buffer_bytes: usize) -> io::Result<Self> {
-        let made = match io {
-            Io::Uring => on_uring(buffer_bytes).map_err(|error| error.to_string()),
-            Io::Epoll => on_epoll().map_err(|error| format!("cannot set up epoll: {error}")),
+    fn on_uring() -> Result<Self, NoRing> {
+        let give_up = Instant::now() + RING_PATIENCE;
+        loop {
+            match Ring::new().and_then(Self::on_ring).map_err(NoRing::from) {
+                Err(NoRing::Memory) if Instant::now() < give_up => thread::sleep(RING_RETRY),
+                made => return made,
+            }
+        }
+    }
+
+    pub(super) fn on_ring(ring: Ring) -> io::Result<Self> {
+        let timers = Rc::new(Timers::new(None));
+        let executor = RingExecutor::new(ring, Rc::clone(&timers))?;
+        Ok(Self::with(Kind::Uring(Box::new(executor)), timers))
+    }
+
+    fn on_epoll() -> io::Result<Self> {
+        let runtime =
+            Builder::new_current_thread().enable_io().build_local(LocalOptions::default())?;
+        let alarm = {
+            let _context = runtime.enter();
+            Rc::new(Alarm::new()?)
         };
-        made.map(Self).map_err(io::Error::other)
+        let timers = Rc::new(Timers::new(Some(Rc::clone(&alarm))));
+        runtime.spawn_local(unconstrained(expire_timers(alarm, Rc::clone(&timers))));
+        Ok(Self::with(Kind::Epoll(Box::new(runtime)), timers))
+    }
+
+    fn with(kind: Kind, timers: Rc<Timers>) -> Self {
+        // One thread that never ends, so the work stays in order and the thread keeps its priority.
+        let blocking = Rc::new(Pool::new("urd-blocking", 1, Vec::new()));
+        Self { kind: Some(kind), timers, blocking }
     }
 
     /// Runs `future`, and the tasks that it starts, until it completes.
@@ -69,54 +93,36 @@ impl Executor {
     /// work that wakes often as a task, and await that task.
     pub fn run<T>(&self, future: impl Future<Output = T>) -> T {
         let future: Pin<Box<dyn Future<Output = T> + '_>> = Box::pin(future);
-        match &self.0 {
+        let _entered = self.enter();
+        match self.kind.as_ref().expect("invariant: only `drop` takes it") {
             Kind::Uring(executor) => executor.run(future),
-            Kind::Epoll(runtime, timers) => {
-                let _entered = Entered::new(timers);
-                let runtime = runtime.as_ref().expect("invariant: only `drop` takes the runtime");
-                runtime.block_on(unconstrained(future))
-            }
+            Kind::Epoll(runtime) => runtime.block_on(unconstrained(future)),
         }
+    }
+
+    fn enter(&self) -> (Entered<Timers>, Entered<Pool>) {
+        (Entered::new(&TIMERS, &self.timers), Entered::new(&BLOCKING, &self.blocking))
     }
 }
 
 impl Drop for Executor {
     fn drop(&mut self) {
-        if let Kind::Epoll(runtime, timers) = &mut self.0
-            && let Some(runtime) = runtime.take()
-        {
-            // Keep the executor current during the shutdown, since destructors in its tasks may spawn new tasks.
-            let _entered = Entered::new(timers);
-            // Shut down without waiting for blocking work, as glommio does.
-            runtime.shutdown_background();
+        // The executor stays current, since destructors in its tasks may spawn new tasks. Blocking work is not waited for.
+        let _entered = self.enter();
+        match self.kind.take() {
+            Some(Kind::Uring(executor)) if !thread::panicking() => executor.end(),
+            Some(Kind::Epoll(runtime)) => runtime.shutdown_background(),
+            Some(Kind::Uring(_)) | None => {}
         }
     }
 }
 
-/// Makes a glommio executor that is not pinned to a CPU: to pin it, glommio reads `/sys`, which a container may not have.
-fn on_uring(buffer_bytes: usize) -> Result<Kind, NoRing> {
-    let give_up = Instant::now() + RING_PATIENCE;
+async fn expire_timers(alarm: Rc<Alarm>, timers: Rc<Timers>) {
     loop {
-        let made = LocalExecutorBuilder::default().io_memory(buffer_bytes).make();
-        match made.map_err(|error| NoRing::from(io::Error::from(error))) {
-            Err(NoRing::Memory) if Instant::now() < give_up => thread::sleep(RING_RETRY),
-            made => return made.map(|executor| Kind::Uring(Box::new(executor))),
+        alarm.wait().await;
+        timers.expire(Instant::now());
+        if let Some(next) = timers.next() {
+            alarm.schedule(next);
         }
     }
-}
-
-fn on_epoll() -> io::Result<Kind> {
-    let runtime = Builder::new_current_thread()
-        .enable_io()
-        // Blocking work gets one thread that never ends, so the work stays in order and the thread keeps its priority.
-        .max_blocking_threads(1)
-        .thread_keep_alive(Duration::MAX)
-        .thread_name("urd-blocking")
-        .build_local(LocalOptions::default())?;
-    let timers = {
-        let _context = runtime.enter();
-        Rc::new(Timers::new()?)
-    };
-    runtime.spawn_local(unconstrained(Rc::clone(&timers).drive()));
-    Ok(Kind::Epoll(Some(Box::new(runtime)), timers))
 }

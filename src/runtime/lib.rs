@@ -1,21 +1,22 @@
-//! Executors, and what their tasks wait for: timers, sockets, channels between shards, blocking work and files.
+//! Executors, and what their tasks wait for: timers, sockets, blocking work and files.
 //!
 //! There are two kinds of executors ([`Io`]): glommio's on io_uring, and tokio's current-thread executor on epoll where io_uring
 //! is unavailable. A process chooses once ([`choose`]). The types here are enums over both.
 //!
 //! | modules | what they do |
 //! |---|---|
-//! | `choice`, `rings`, `ring_writes` | choose between io_uring and epoll, set up rings, and prepare writes to files |
-//! | `executor`, `task`, `timer`, [`channel`] | run tasks, wake them at a time, and carry messages between executors |
-//! | `socket`, `polled` | sockets of an executor |
+//! | `choice` | chooses between io_uring and epoll |
+//! | `executor`, `entered`, `task`, `timer` | run tasks, and wake them at a time |
+//! | `ring` | does the I/O and the sleep of an executor on io_uring |
+//! | `polled`, `alarm` | descriptors and timers on epoll |
+//! | `socket` | sockets of an executor |
 //! | [`tcp`], [`unix`] | make TCP sockets that behave as etcd's do; connect to unix sockets, and listen on them |
 //! | `disk`, `threads` | directories for the log and for checkpoints; threads for work that would block an executor |
 //! | `allocator`, `usage` | let mimalloc keep free memory for some seconds; count page faults |
 //!
 //! # What it may know
 //!
-//! `urd_base`, and the disk of `urd_wal`. It knows nothing of requests, raft or the store. Only this crate and the log's disk
-//! name glommio.
+//! `urd_base`, and the disk of `urd_wal`. It knows nothing of requests, raft or the store. Only this crate names glommio.
 //!
 //! # What always holds
 //!
@@ -23,23 +24,20 @@
 //! They were checked against glommio 0.9.0, the epoll side is built to match, and the tests show them for both.
 //!
 //! - A new task runs at once, until it waits. A task that yields runs after all runnable tasks. So a shard yields before it sends
-//!   its batch, and the log shard before each pass: both then include what these tasks add. The log shard also yields before it
-//!   writes to the log itself, so that the messages to the other members leave first.
+//!   its batch, and the log shard before each pass: both then include what these tasks add.
 //! - A timer of a microsecond expires after the executor has looked for new packets, and takes microseconds. So background work
-//!   continues from such a timer. A task that only yields keeps glommio from packets and timers until its preemption timer
-//!   expires (100 ms).
+//!   continues from such a timer. A task that only yields keeps an executor on io_uring from packets and timers for 5 ms.
 //! - An executor has one thread for [`spawn_blocking`]. Checkpoints run there, and everything else has a [`Pool`].
-//!
-//! glommio's executor may also fall asleep with a runnable task. The server's `system::executor` guards against that.
+//! - Any thread may wake a task, so tokio's channels work between executors of either kind.
 
+mod alarm;
 mod allocator;
-pub mod channel;
 mod choice;
 mod disk;
+mod entered;
 mod executor;
 mod polled;
-mod ring_writes;
-mod rings;
+mod ring;
 mod socket;
 mod task;
 pub mod tcp;
@@ -57,5 +55,5 @@ pub use self::executor::Executor;
 pub use self::socket::{AcceptedTcpStream, TcpListener, TcpStream};
 pub use self::task::{Task, spawn_blocking, spawn_local};
 pub use self::threads::{Pool, make_background, place, unpinned};
-pub use self::timer::{Timer, sleep, within};
+pub use self::timer::{Timer, next_tick, sleep, tick, within};
 pub use self::usage::Usage;

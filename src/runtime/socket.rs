@@ -3,28 +3,33 @@
 //! [`TcpStream`] and [`TcpListener`] only use operations that unix sockets have too. So unix sockets use these types, and need no
 //! other code for connections. They have no IP address, and setting `TCP_NODELAY` fails.
 //!
-//! On both kinds of executors, a send is tried at once, and a receive only if the socket may have bytes. Both are calls with
-//! `MSG_DONTWAIT`, so a stream may be in blocking mode.
+//! Direct calls of `send` and `recv` have `MSG_DONTWAIT`, so a stream is in blocking mode.
 
+use std::fmt::{self, Debug};
 use std::future::poll_fn;
 use std::io;
-use std::net::{self, Shutdown, SocketAddr};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
+use std::net::{self, SocketAddr};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use rustix::io::{Errno, ioctl_fionbio};
-use rustix::net::{RecvFlags, SendFlags, SocketFlags, accept_with, recv, send};
+use rustix::net::{
+    RecvFlags, SendFlags, Shutdown, SocketFlags, accept_with, connect, getpeername, getsockname,
+    recv, send, shutdown, sockopt,
+};
 
-use super::choice::Io;
-use super::executor::current;
 use super::polled::Polled;
+use super::ring::once;
+use super::ring::queue::{RING, Ring};
+use super::ring::stream::RingStream;
 use super::timer::within;
 
-impl Polled<net::TcpStream> {
+impl Polled<OwnedFd> {
     fn poll_receive(
         &self,
         context: &mut Context<'_>,
@@ -60,22 +65,21 @@ impl Polled<net::TcpStream> {
 }
 
 /// A connected socket on this thread's executor.
-#[derive(Debug)]
+///
+/// Close it before it is dropped, unless the other side has confirmed all bytes: on io_uring, dropping it discards up to 8 KiB
+/// that a full socket has not taken yet.
 pub struct TcpStream(Stream);
 
-#[derive(Debug)]
 enum Stream {
-    Uring(glommio::net::TcpStream),
-    Epoll(Polled<net::TcpStream>),
+    Uring(RingStream),
+    Epoll(Polled<OwnedFd>),
 }
 
 impl From<OwnedFd> for TcpStream {
-    #[allow(unsafe_code)]
     fn from(socket: OwnedFd) -> Self {
-        Self(match current() {
-            // SAFETY: `into_raw_fd` gives up the ownership, so the new stream is the only owner.
-            Io::Uring => Stream::Uring(unsafe { FromRawFd::from_raw_fd(socket.into_raw_fd()) }),
-            Io::Epoll => Stream::Epoll(Polled::new(socket.into())),
+        Self(match RING.with_borrow(Clone::clone) {
+            Some(ring) => Stream::Uring(RingStream::new(ring, Rc::new(socket))),
+            None => Stream::Epoll(Polled::new(socket)),
         })
     }
 }
@@ -83,20 +87,31 @@ impl From<OwnedFd> for TcpStream {
 impl TcpStream {
     /// Connects to `address`, with no timeout but the kernel's.
     pub async fn connect(address: SocketAddr) -> io::Result<Self> {
-        Ok(Self(match current() {
-            Io::Uring => Stream::Uring(glommio::net::TcpStream::connect(address).await?),
-            Io::Epoll => Stream::Epoll(Polled::new(
-                tokio::net::TcpStream::connect(address).await?.into_std()?,
-            )),
-        }))
+        let socket = crate::tcp::socket(address)?;
+        ioctl_fionbio(&socket, true)?;
+        match connect(&socket, &address) {
+            Err(Errno::INPROGRESS) => {}
+            connected => connected?,
+        }
+        ioctl_fionbio(&socket, false)?;
+        let stream = match RING.with_borrow(Clone::clone) {
+            Some(ring) => {
+                let socket = Rc::new(socket);
+                once::ready(&ring, &socket, libc::POLLOUT).await?;
+                Self(Stream::Uring(RingStream::new(ring, socket)))
+            }
+            None => {
+                let socket = Polled::new(socket);
+                socket.registration()?.writable().await?.retain_ready();
+                Self(Stream::Epoll(socket))
+            }
+        };
+        sockopt::socket_error(&stream)??;
+        Ok(stream)
     }
 
     /// Connects, or fails with `TimedOut` after `time`.
     pub async fn connect_timeout(address: SocketAddr, time: Duration) -> io::Result<Self> {
-        if current() == Io::Uring {
-            let stream = glommio::net::TcpStream::connect_timeout(address, time).await?;
-            return Ok(Self(Stream::Uring(stream)));
-        }
         let late = || Err(io::Error::new(io::ErrorKind::TimedOut, "connection timed out"));
         within(time, Self::connect(address)).await.unwrap_or_else(late)
     }
@@ -108,43 +123,46 @@ impl TcpStream {
 
     /// Waits for bytes, and copies them to `buffer` without consuming them. Returns their number, which is 0 at EOF.
     pub async fn peek(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        poll_fn(|context| self.poll_receive(context, buffer, RecvFlags::PEEK)).await
+    }
+
+    #[inline]
+    fn poll_receive(
+        &self,
+        context: &mut Context<'_>,
+        buffer: &mut [u8],
+        flags: RecvFlags,
+    ) -> Poll<io::Result<usize>> {
         match &self.0 {
-            Stream::Uring(stream) => Ok(stream.peek(buffer).await?),
-            Stream::Epoll(stream) => {
-                poll_fn(|context| stream.poll_receive(context, buffer, RecvFlags::PEEK)).await
-            }
+            Stream::Uring(stream) => stream.poll_receive(context, buffer, flags),
+            Stream::Epoll(stream) => stream.poll_receive(context, buffer, flags),
         }
     }
 
     pub fn set_nodelay(&self, is_on: bool) -> io::Result<()> {
-        Ok(rustix::net::sockopt::set_tcp_nodelay(self, is_on)?)
+        Ok(sockopt::set_tcp_nodelay(self, is_on)?)
     }
 
     /// The address of the other side. An IPv4 client of a listener for both families has `10.0.0.1`, not `::ffff:10.0.0.1`.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
-        let mut address = match &self.0 {
-            Stream::Uring(stream) => stream.peer_addr()?,
-            Stream::Epoll(stream) => stream.file().peer_addr()?,
-        };
+        let mut address = SocketAddr::try_from(getpeername(self)?.ok_or(Errno::NOTCONN)?)?;
         address.set_ip(address.ip().to_canonical());
         Ok(address)
     }
 }
 
-impl AsRawFd for TcpStream {
-    fn as_raw_fd(&self) -> RawFd {
+impl AsFd for TcpStream {
+    fn as_fd(&self) -> BorrowedFd<'_> {
         match &self.0 {
-            Stream::Uring(stream) => stream.as_raw_fd(),
-            Stream::Epoll(stream) => stream.file().as_raw_fd(),
+            Stream::Uring(stream) => stream.socket().as_fd(),
+            Stream::Epoll(stream) => stream.file().as_fd(),
         }
     }
 }
 
-impl AsFd for TcpStream {
-    #[allow(unsafe_code)]
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        // SAFETY: the stream owns the descriptor, and closes it only when it is dropped.
-        unsafe { BorrowedFd::borrow_raw(self.as_raw_fd()) }
+impl Debug for TcpStream {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.as_fd().fmt(formatter)
     }
 }
 
@@ -155,10 +173,7 @@ impl AsyncRead for TcpStream {
         context: &mut Context<'_>,
         buffer: &mut [u8],
     ) -> Poll<io::Result<usize>> {
-        match &mut self.get_mut().0 {
-            Stream::Uring(stream) => Pin::new(stream).poll_read(context, buffer),
-            Stream::Epoll(stream) => stream.poll_receive(context, buffer, RecvFlags::empty()),
-        }
+        self.poll_receive(context, buffer, RecvFlags::empty())
     }
 }
 
@@ -169,46 +184,43 @@ impl AsyncWrite for TcpStream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        match &mut self.get_mut().0 {
-            Stream::Uring(stream) => Pin::new(stream).poll_write(context, bytes),
+        match &self.0 {
+            Stream::Uring(stream) => stream.poll_send(context, bytes),
             Stream::Epoll(stream) => stream.poll_send(context, bytes),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // There is nothing to flush: writes go straight to the kernel.
+        // Written bytes leave without a flush: at once on epoll, and after the runnable tasks on io_uring.
         Poll::Ready(Ok(()))
     }
 
-    /// Closes the sending side.
+    /// Closes the sending side, after all written bytes.
     fn poll_close(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.get_mut().0 {
-            Stream::Uring(stream) => Pin::new(stream).poll_close(context),
-            Stream::Epoll(stream) => Poll::Ready(stream.file().shutdown(Shutdown::Write)),
+        if let Stream::Uring(stream) = &self.0 {
+            ready!(stream.poll_sent(context))?;
         }
+        Poll::Ready(Ok(shutdown(&*self, Shutdown::Write)?))
     }
 }
 
 /// A listening socket on this thread's executor.
-#[derive(Debug)]
+///
+/// On io_uring too, each connection takes a call of `accept`. A multishot request would take descriptors before the caller has
+/// checked that enough are left.
 pub struct TcpListener(Listener);
 
-#[derive(Debug)]
 enum Listener {
-    Uring(glommio::net::TcpListener),
-    Epoll(Polled<net::TcpListener>),
+    Uring(Rc<Ring>, Rc<OwnedFd>),
+    Epoll(Polled<OwnedFd>),
 }
 
 impl From<OwnedFd> for TcpListener {
-    #[allow(unsafe_code)]
     fn from(socket: OwnedFd) -> Self {
-        Self(match current() {
-            // SAFETY: `into_raw_fd` gives up the ownership, so the new listener is the only owner.
-            Io::Uring => Listener::Uring(unsafe { FromRawFd::from_raw_fd(socket.into_raw_fd()) }),
-            Io::Epoll => {
-                ioctl_fionbio(&socket, true).expect("invariant: any open socket has this flag");
-                Listener::Epoll(Polled::new(socket.into()))
-            }
+        ioctl_fionbio(&socket, true).expect("invariant: any open socket has this flag");
+        Self(match RING.with_borrow(Clone::clone) {
+            Some(ring) => Listener::Uring(ring, Rc::new(socket)),
+            None => Listener::Epoll(Polled::new(socket)),
         })
     }
 }
@@ -216,15 +228,18 @@ impl From<OwnedFd> for TcpListener {
 impl TcpListener {
     /// Waits for the next connection.
     pub async fn accept(&self) -> io::Result<AcceptedTcpStream> {
-        Ok(AcceptedTcpStream(match &self.0 {
-            Listener::Uring(listener) => Accepted::Uring(listener.shared_accept().await?),
-            Listener::Epoll(listener) => loop {
-                match accept_with(listener.file(), SocketFlags::CLOEXEC) {
-                    Err(Errno::AGAIN) => listener.registration()?.readable().await?.clear_ready(),
-                    accepted => break Accepted::Epoll(accepted?),
-                }
-            },
-        }))
+        // Yield first, so that a flood of connections does not keep other tasks from running.
+        futures_lite::future::yield_now().await;
+        loop {
+            match accept_with(self.socket(), SocketFlags::CLOEXEC) {
+                Err(Errno::AGAIN) => {}
+                accepted => return Ok(AcceptedTcpStream(accepted?)),
+            }
+            match &self.0 {
+                Listener::Uring(ring, socket) => once::ready(ring, socket, libc::POLLIN).await?,
+                Listener::Epoll(socket) => socket.registration()?.readable().await?.clear_ready(),
+            }
+        }
     }
 
     /// Listens on `address` without setting socket options. For tests.
@@ -233,29 +248,30 @@ impl TcpListener {
     }
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(getsockname(self.socket())?.try_into()?)
+    }
+
+    fn socket(&self) -> &OwnedFd {
         match &self.0 {
-            Listener::Uring(listener) => Ok(listener.local_addr()?),
-            Listener::Epoll(listener) => listener.file().local_addr(),
+            Listener::Uring(_, socket) => socket,
+            Listener::Epoll(socket) => socket.file(),
         }
     }
 }
 
-/// An accepted connection that is not bound to an executor yet. It can move to any with the same backend (io_uring or epoll).
-#[derive(Debug)]
-pub struct AcceptedTcpStream(Accepted);
-
-#[derive(Debug)]
-enum Accepted {
-    Uring(glommio::net::AcceptedTcpStream),
-    Epoll(OwnedFd),
+impl Debug for TcpListener {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.socket().fmt(formatter)
+    }
 }
 
+/// An accepted connection that is not bound to an executor yet, and can move to another thread.
+#[derive(Debug)]
+pub struct AcceptedTcpStream(OwnedFd);
+
 impl AcceptedTcpStream {
-    /// Moves the connection to the current executor. Always call it: on io_uring the descriptor leaks otherwise.
+    /// Moves the connection to the current executor.
     pub fn bind_to_executor(self) -> TcpStream {
-        match self.0 {
-            Accepted::Uring(accepted) => TcpStream(Stream::Uring(accepted.bind_to_executor())),
-            Accepted::Epoll(socket) => socket.into(),
-        }
+        self.0.into()
     }
 }

@@ -3,6 +3,7 @@
 //! tokio queues a new task, while the server needs it to run at once. So on epoll [`spawn_local`] polls the future itself, and
 //! hands it to tokio only if it has to wait. A [`Relay`] is its waker before and after that.
 
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::AcqRel};
@@ -12,18 +13,33 @@ use std::task::{Context, Poll, Wake, Waker};
 use tokio::task::coop::unconstrained;
 use tokio::task::{JoinError, JoinHandle};
 
-use super::choice::Io;
-use super::executor::current;
+use super::entered::{Current, current};
+use super::ring::wakers::{Tracked, WAKERS, record_cancellation};
+use super::threads::Pool;
+
+thread_local! {
+    /// The executor's one thread for blocking work.
+    pub(super) static BLOCKING: Current<Pool> = const { RefCell::new(None) };
+}
 
 /// A task on this thread's executor. Awaiting it gives its output, and dropping it cancels it.
 #[must_use = "dropping a task cancels it, unless it is detached"]
 pub struct Task<T>(Kind<T>);
 
 enum Kind<T> {
-    Uring(glommio::Task<T>),
+    Uring(glommio::Task<T>, Cancellation),
     Epoll(Handle<T>),
     /// A task on epoll that completed at its first poll. `None` once the output is taken.
     Done(Option<T>),
+}
+
+/// Notifies the driver when it is dropped with its task, which glommio then schedules to drop its future.
+struct Cancellation;
+
+impl Drop for Cancellation {
+    fn drop(&mut self) {
+        record_cancellation();
+    }
 }
 
 /// Cancels its task when it is dropped. `None` once the task is detached.
@@ -46,10 +62,10 @@ pub fn spawn_local<T: 'static>(future: impl Future<Output = T> + 'static) -> Tas
 /// Starts a task for a boxed future, so that the executors' task code is compiled once for each type of output. Without the box,
 /// each future would be compiled three times: twice for glommio, and once for tokio.
 fn spawn_boxed<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> Task<T> {
-    Task(match current() {
-        Io::Uring => Kind::Uring(glommio::spawn_local(future)),
-        Io::Epoll => spawn_on_epoll(future),
-    })
+    if WAKERS.with_borrow(Option::is_none) {
+        return Task(spawn_on_epoll(future));
+    }
+    Task(Kind::Uring(glommio::spawn_local(Tracked::new(future)), Cancellation))
 }
 
 fn spawn_on_epoll<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> Kind<T> {
@@ -97,7 +113,7 @@ impl<T> Task<T> {
     #[inline]
     pub fn detach(self) {
         match self.0 {
-            Kind::Uring(task) => drop(task.detach()),
+            Kind::Uring(task, _) => drop(task.detach()),
             Kind::Epoll(mut handle) => drop(handle.0.take()),
             Kind::Done(_) => {}
         }
@@ -106,7 +122,10 @@ impl<T> Task<T> {
     /// Cancels the task, and waits until its future is dropped.
     pub async fn cancel(self) {
         match self.0 {
-            Kind::Uring(task) => drop(task.cancel().await),
+            Kind::Uring(task, cancellation) => {
+                drop(cancellation);
+                drop(task.cancel().await);
+            }
             Kind::Epoll(mut handle) => {
                 if let Some(handle) = handle.0.take() {
                     handle.abort();
@@ -126,7 +145,7 @@ impl<T> Future for Task<T> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         match &mut self.get_mut().0 {
-            Kind::Uring(task) => Pin::new(task).poll(context),
+            Kind::Uring(task, _) => Pin::new(task).poll(context),
             Kind::Epoll(Handle(handle)) => {
                 let handle = handle.as_mut().expect("invariant: a detached task has no owner");
                 Pin::new(handle).poll(context).map(output)
@@ -145,9 +164,5 @@ fn output<T>(joined: Result<T, JoinError>) -> T {
 
 /// Runs `work` on the executor's one thread for blocking work, after all earlier work there.
 pub async fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let (work, restore) = urd_base::thread::erase(work);
-    restore(match current() {
-        Io::Uring => glommio::executor().spawn_blocking(work).await,
-        Io::Epoll => output(tokio::task::spawn_blocking(work).await),
-    })
+    current(&BLOCKING).run(work).await
 }

@@ -81,7 +81,7 @@ pub fn connect_from(
     Ok(socket)
 }
 
-fn socket(address: SocketAddr) -> Result<OwnedFd, Errno> {
+pub(super) fn socket(address: SocketAddr) -> Result<OwnedFd, Errno> {
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None)
 }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use futures_lite::future::{pending, poll_once, yield_now, zip};
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
 use rustix::net::{AddressFamily, SocketType, bind, getsockname, socket};
+use urd_wal::{Entry, Log, Options};
 
 use super::*;
 
@@ -36,8 +37,8 @@ fn glommios_version_was_checked() {
     let locked = std::fs::read_to_string(lock).unwrap();
     assert!(
         locked.contains(&format!("name = \"glommio\"\nversion = \"{CHECKED_VERSION}\"")),
-        "glommio was updated. Run the tests of `runtime`, read glommio's changes of `LocalExecutor::run`, its reactor, its \
-         timers, `DmaFile` and `sysfs`, and then change CHECKED_VERSION."
+        "glommio was updated. Run the tests of `runtime`, read glommio's changes of `LocalExecutor::run` and of its \
+         tasks, and then change CHECKED_VERSION."
     );
 }
 
@@ -145,8 +146,8 @@ fn timers_expire_in_their_order_beside_dropped_ones() {
 }
 
 #[test]
-fn on_epoll_packets_come_before_a_timer_of_a_microsecond() {
-    run(Io::Epoll, async {
+fn packets_come_before_a_timer_of_a_microsecond() {
+    on_both(async || {
         let (mut client, server) = std::os::unix::net::UnixStream::pair().unwrap();
         let mut server = TcpStream::from(std::os::fd::OwnedFd::from(server));
         let received = Rc::new(Cell::new(0));
@@ -165,26 +166,28 @@ fn on_epoll_packets_come_before_a_timer_of_a_microsecond() {
 }
 
 #[test]
-fn on_io_uring_timers_wait_for_the_preemption_timer_while_a_task_is_always_runnable() {
-    let waited = |io| {
-        run(io, async {
-            let expired = Rc::new(Cell::new(false));
-            let set = Rc::clone(&expired);
-            let timer = spawn_local(async move {
-                sleep(100 * MICROSECOND).await;
-                set.set(true);
-            });
-            let begin = Instant::now();
-            while !expired.get() {
-                yield_now().await;
-            }
-            timer.await;
-            begin.elapsed()
-        })
-    };
-    // The preemption timer runs from before the first task, whose thread may have had to wait for a CPU.
-    assert!((0..10).any(|_| waited(Io::Uring) > Duration::from_millis(50)));
-    assert!((0..100).any(|_| waited(Io::Epoll) < Duration::from_millis(50)));
+fn timers_expire_beside_a_task_that_is_always_runnable() {
+    on_both(async || {
+        let mut timer = spawn_local(sleep(100 * MICROSECOND));
+        while poll_once(&mut timer).await.is_none() {
+            yield_now().await;
+        }
+    });
+}
+
+#[test]
+fn periodic_tasks_wake_together() {
+    on_both(async || {
+        let interval = Duration::from_millis(20);
+        let mut long = spawn_local(tick(5 * interval));
+        let mut ticks = 0;
+        while poll_once(&mut long).await.is_none() {
+            tick(interval).await;
+            yield_now().await;
+            ticks += 1;
+        }
+        assert!((1..=5).contains(&ticks), "{ticks}");
+    });
 }
 
 #[test]
@@ -248,29 +251,46 @@ fn a_socket_carries_more_than_its_buffers_hold_and_then_its_end() {
 }
 
 #[test]
-fn a_channel_keeps_the_order_and_returns_a_message_when_it_is_full() {
+fn short_and_long_writes_reach_the_log() {
+    on_both(async || {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = open_disk(directory.path(), &[]).await.unwrap();
+        let options = Options { segment_bytes: 4 << 20, ..Options::new(7) };
+        let (mut log, _) = Log::open(disk.clone(), options).await.unwrap();
+        let payloads = [100, 9000, 700_000, 100, 20_000].map(|bytes| vec![bytes as u8; bytes]);
+        let mut writes = Vec::new();
+        for (index, payload) in (1..).zip(&payloads) {
+            let write = log.append(None, &[Entry { index, payload: [payload, &[]] }]).unwrap();
+            writes.push(spawn_local(write.done));
+        }
+        for write in writes {
+            log.completed(write.await.unwrap());
+        }
+        log.close().await.unwrap();
+        let (log, _) = Log::open(disk, options).await.unwrap();
+        assert!(log.read(1, 6, usize::MAX).unwrap() == Vec::from_iter((1..).zip(payloads)));
+    });
+}
+
+#[test]
+fn no_wake_up_from_another_executor_is_lost() {
+    const MESSAGES: u32 = 5000;
     for io in KINDS {
-        let (sending, receiving) = channel::bounded(io, 4);
-        let is_full = Arc::new(Barrier::new(2));
-        let may_receive = Arc::clone(&is_full);
-        let receiver = thread::spawn(move || {
+        let (requests, mut received) = tokio::sync::mpsc::channel(1);
+        let (responses, mut answered) = tokio::sync::mpsc::channel(1);
+        let echo = thread::spawn(move || {
             run(io, async move {
-                let (mut receiver, mut all) = (receiving.connect().await, Vec::new());
-                spawn_blocking(move || may_receive.wait()).await;
-                while let Some(message) = receiver.recv().await {
-                    all.push(message);
+                while let Some(number) = received.recv().await {
+                    responses.send(number).await.unwrap();
                 }
-                all
-            })
+            });
         });
         run(io, async move {
-            let sender = sending.connect().await;
-            assert_eq!((0..1000).find_map(|number| sender.try_send(number).err()), Some(4));
-            spawn_blocking(move || is_full.wait()).await;
-            for number in 4..100 {
-                assert!(sender.send(number).await);
+            for number in 0..MESSAGES {
+                requests.send(number).await.unwrap();
+                assert_eq!(answered.recv().await, Some(number));
             }
         });
-        assert_eq!(receiver.join().unwrap(), Vec::from_iter(0..100));
+        echo.join().unwrap();
     }
 }

@@ -19,7 +19,7 @@ pub fn connect_unix(path: &Path) -> io::Result<OwnedFd> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
     connect(&socket, &SocketAddrUnix::new(path)?)?;
-    // Switch back to blocking mode, which glommio needs for io_uring. It passes `MSG_DONTWAIT` itself where needed.
+    // Switch back to blocking mode, which a stream on io_uring needs.
     ioctl_fionbio(&socket, false)?;
     Ok(socket)
 }

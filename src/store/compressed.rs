@@ -22,8 +22,8 @@ const SHRINKAGE_MAX: usize = 32;
 /// [`looks_random`] reads so many bytes at so many places of a value.
 const SAMPLE_BYTES: usize = 32;
 const SAMPLES: usize = 16;
-/// A value looks random if two of its bytes are equal less often than with so many equally likely symbols. base64 has 64, and text
-/// and Kubernetes' objects act like 30 at most. Without repetitions, 40 shrink to two thirds.
+/// A value looks random if two of its bytes are equal less often than with so many equally likely symbols. base64 has 64, and
+/// text and Kubernetes' objects act like 30 at most. Without repetitions, 40 shrink to two thirds.
 const RANDOM_SYMBOLS_MIN: usize = 50;
 
 /// A copy of the put with a compressed value. `None` if that saves too little.

@@ -20,7 +20,7 @@ const OTHER_DESCRIPTORS: u64 = 64;
 const THREADS_PER_SHARD: usize = 2;
 /// Threads that write checkpoints and log lines, and the kernel's workers.
 const OTHER_THREADS: usize = 7;
-/// Memory of an executor, mostly buffers for files.
+/// Memory of an executor, mostly buffers for sockets and files.
 pub const BYTES_PER_SHARD: u64 = 12 << 20;
 /// Memory that a member without data needs besides its executors.
 const OTHER_BYTES: u64 = 1 << 20;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use glommio::{LocalExecutor, executor, spawn_local};
+use futures_lite::future::block_on;
 use rustix::fs::OFlags;
 use urd_wal::disk::real::{RealDisk, Threads};
 use urd_wal::{AppendError, Checked, Entry, Log, Offline, Options, Recovered};
@@ -17,18 +17,12 @@ use ignore::{has_loop_devices, ignore};
 
 type RealLog = Log<RealDisk<Calls>>;
 
-/// Runs blocking calls on glommio's thread for them.
-#[derive(Clone, Copy)]
-struct Calls {
-    has_ring: bool,
-}
-
-const RING: Calls = Calls { has_ring: true };
-const NO_RING: Calls = Calls { has_ring: false };
+/// Runs blocking calls at once.
+struct Calls;
 
 impl Threads for Calls {
     fn has_ring(&self) -> bool {
-        self.has_ring
+        false
     }
 
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
@@ -39,7 +33,7 @@ impl Threads for Calls {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
-        executor().spawn_blocking(work).await
+        work()
     }
 }
 
@@ -49,8 +43,8 @@ fn options() -> Options {
     Options { segment_bytes: SEGMENT_BYTES, ..Options::new(11) }
 }
 
-async fn open(path: &Path, calls: Calls) -> (RealLog, Recovered) {
-    let disk = RealDisk::open(path, calls).await.expect("opens the directory");
+async fn open(path: &Path) -> (RealLog, Recovered) {
+    let disk = RealDisk::open(path, Calls).await.expect("opens the directory");
     Log::open(disk, options()).await.expect("opens the log")
 }
 
@@ -75,7 +69,7 @@ async fn append(log: &mut RealLog, indexes: std::ops::Range<u64>, bytes: usize) 
         let entry = Entry { index, payload: [head, body] };
         let state = index.to_le_bytes();
         let write = log.append(Some(&state), &[entry]).expect("appends");
-        tasks.push(spawn_local(write.done));
+        tasks.push(write.done);
         if tasks.len() == 8 {
             for task in tasks.drain(..) {
                 let _durable = log.completed(task.await.expect("writes"));
@@ -101,8 +95,8 @@ fn read_all(log: &RealLog) -> BTreeMap<u64, Vec<u8>> {
 }
 
 /// Uses a log as a member does, over two openings.
-async fn exercise(path: &Path, calls: Calls) -> Recovered {
-    let (mut log, recovered) = open(path, calls).await;
+async fn exercise(path: &Path) -> Recovered {
+    let (mut log, recovered) = open(path).await;
     assert_eq!((recovered.first, recovered.last), (1, 0));
     append(&mut log, 1..400, 9000).await;
     let expected: BTreeMap<_, _> = (1..400).map(|index| (index, payload(index, 9000))).collect();
@@ -114,11 +108,11 @@ async fn exercise(path: &Path, calls: Calls) -> Recovered {
     append(&mut log, 396..600, 9000).await;
     log.check().await.expect("sound");
     log.close().await.expect("closes");
-    let disk = RealDisk::open(path, calls).await.expect("opens the directory");
+    let disk = RealDisk::open(path, Calls).await.expect("opens the directory");
     let Checked { last, .. } = Offline::open(disk).await.expect("sound").checked();
     assert_eq!(last, 599);
 
-    let (mut log, again) = open(path, calls).await;
+    let (mut log, again) = open(path).await;
     assert_eq!(again.last, 599);
     assert!((2..=300).contains(&again.first), "{}", again.first);
     assert_eq!(again.hard_state.as_deref(), Some(599u64.to_le_bytes().as_slice()));
@@ -136,9 +130,8 @@ async fn exercise(path: &Path, calls: Calls) -> Recovered {
 #[test]
 fn a_directory_on_the_build_disk() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    LocalExecutor::default().run(async move {
-        exercise(&directory.path().join("deeper/wal"), RING).await;
-        exercise(&directory.path().join("without a ring"), NO_RING).await;
+    block_on(async move {
+        exercise(&directory.path().join("deeper/wal")).await;
     });
 }
 
@@ -152,8 +145,8 @@ fn tmpfs_works_with_a_warning() {
         return ignore(&format!("it needs tmpfs at /dev/shm, not the file system {kind:#x}"));
     }
     let path = directory.path().to_owned();
-    LocalExecutor::default().run(async move {
-        let recovered = exercise(&path, RING).await;
+    block_on(async move {
+        let recovered = exercise(&path).await;
         assert_eq!(recovered.warnings.len(), 1, "{:?}", recovered.warnings);
         assert!(recovered.warnings[0].contains("a file system in memory"));
     });
@@ -180,21 +173,19 @@ fn flags_of(suffix: &str) -> Vec<i32> {
 /// Writes are durable because of a flag of the file, so losing the flag would lose data.
 #[test]
 fn segments_are_open_for_direct_and_durable_writes() {
-    for calls in [RING, NO_RING] {
-        let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-        let name = directory.path().join("0000000000000001.segment");
-        LocalExecutor::default().run(async move {
-            let (log, recovered) = open(directory.path(), calls).await;
-            let flags = flags_of(&name.to_string_lossy());
-            let wanted = match recovered.warnings.is_empty() {
-                true => OFlags::DSYNC | OFlags::DIRECT,
-                false => OFlags::DSYNC,
-            };
-            let has_all = |flags: &i32| OFlags::from_bits_retain(*flags as u32).contains(wanted);
-            assert!(!flags.is_empty() && flags.iter().all(has_all), "{flags:?}");
-            log.close().await.expect("closes");
-        });
-    }
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let name = directory.path().join("0000000000000001.segment");
+    block_on(async move {
+        let (log, recovered) = open(directory.path()).await;
+        let flags = flags_of(&name.to_string_lossy());
+        let wanted = match recovered.warnings.is_empty() {
+            true => OFlags::DSYNC | OFlags::DIRECT,
+            false => OFlags::DSYNC,
+        };
+        let has_all = |flags: &i32| OFlags::from_bits_retain(*flags as u32).contains(wanted);
+        assert!(!flags.is_empty() && flags.iter().all(has_all), "{flags:?}");
+        log.close().await.expect("closes");
+    });
 }
 
 /// A small file system that is mounted until this is dropped.
@@ -240,8 +231,8 @@ fn a_file_system_without_o_direct_works_with_a_warning() {
         return;
     };
     let path = mount.path.join("wal");
-    LocalExecutor::default().run(async move {
-        let recovered = exercise(&path, RING).await;
+    block_on(async move {
+        let recovered = exercise(&path).await;
         assert_eq!(recovered.warnings.len(), 1, "{:?}", recovered.warnings);
         assert!(recovered.warnings[0].contains("does not support O_DIRECT"));
     });
@@ -256,8 +247,8 @@ fn a_disk_becomes_full() {
     };
     let path = mount.path.join("wal");
     let ballast = mount.path.join("ballast");
-    LocalExecutor::default().run(async move {
-        let (mut log, _) = open(&path, RING).await;
+    block_on(async move {
+        let (mut log, _) = open(&path).await;
         std::fs::write(&ballast, vec![1; 8 << 20]).expect("space for the ballast");
         let payload = payload(0, 9000);
         let mut index = 0;
@@ -285,8 +276,7 @@ fn a_disk_becomes_full() {
         log.check().await.expect("sound");
         // A member that is killed now can start again with all entries.
         drop(log);
-        executor().yield_task_queue_now().await;
-        let (mut log, recovered) = open(&path, RING).await;
+        let (mut log, recovered) = open(&path).await;
         assert_eq!((recovered.first, recovered.last), (1, index));
         assert_eq!(recovered.hard_state, Some(vec![3]));
         std::fs::remove_file(&ballast).expect("removes the ballast");

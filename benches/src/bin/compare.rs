@@ -34,10 +34,10 @@ use urd_benches::workload::{Extent, Operation, Workload};
 
 /// Runs the same load on etcd and on Urd, and prints the ratios.
 ///
-/// Each load lasts a minute, on a million keys with values of 256 bytes, or fewer larger ones. Requests have random keys, and puts are compacted
-/// meanwhile. The load generator and all members run on this machine and share its cores and disk. So the figures compare the
-/// costs of both servers. They do not show the speed of a cluster on several machines. CPU and memory are sums over the
-/// members.
+/// Each load lasts a minute, on a million keys with values of 256 bytes, or fewer larger ones. Requests have random keys, and
+/// puts are compacted meanwhile. The load generator and all members run on this machine and share its cores and disk. So the
+/// figures compare the costs of both servers. They do not show the speed of a cluster on several machines. CPU and memory are
+/// sums over the members.
 #[derive(Debug, Parser)]
 #[command(name = "compare")]
 struct Cli {

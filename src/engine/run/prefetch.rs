@@ -6,13 +6,14 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
+use urd_wal::disk::ring;
+
 use super::build::leaf_end;
 use super::filter::Hash;
 use super::node::BRANCH_BYTES;
 use super::{Child, Entry, Node, Run};
 use crate::blob::PAGE_BYTES;
 use crate::change::ChangeId;
-use crate::direct;
 use crate::map::{Read, load_ahead};
 
 /// Bloom filters of runs below this size are not prefetched: they are in the CPU's cache anyway.
@@ -32,8 +33,15 @@ pub enum Residence {
     Memory,
     /// The index may be on disk: a batch of look-ups prefetches the leaves of all its keys before it reads the first leaf.
     Disk,
-    /// Reads most uncached index leaves [with `O_DIRECT`](direct), past the page cache. For keys that are not read again soon.
+    /// Reads most uncached index leaves with `O_DIRECT`, past the page cache. For keys that are not read again soon.
     DiskUncached,
+}
+
+impl Residence {
+    /// [`Residence::DiskUncached`] if the calling thread has a ring for direct reads, or else [`Residence::Disk`].
+    pub fn uncached_if_possible() -> Self {
+        if ring::is_available() { Self::DiskUncached } else { Self::Disk }
+    }
 }
 
 /// One key's descent from the root of a run to a leaf.
@@ -155,7 +163,7 @@ pub(crate) fn newest_entries(
         return descents.iter().for_each(|it| take(it.key, it.entry(None)));
     }
     let reads: Vec<_> = descents.iter().map(Descent::read_if_missing).collect();
-    direct::read_all(&reads, |copies| {
+    ring::read_all(&reads, |copies| {
         descents.iter().zip(copies).for_each(|(it, copy)| take(it.key, it.entry(*copy)));
     });
 }

@@ -137,6 +137,7 @@ fn leaves_that_are_not_cached_give_the_same_entries() {
         engine.expect_scattered_reads(true);
         let numbers = (first..30_000).step_by(333);
         let keys: Vec<_> = numbers.clone().map(key).collect();
+        urd_wal::disk::ring::enable();
         engine.adopt(engine.look_up(keys.iter().map(Vec::as_slice), Residence::DiskUncached));
         for (number, key) in numbers.zip(&keys) {
             let found = engine.place(key).1.map(|entry| entry.id.revision);

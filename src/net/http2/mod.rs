@@ -45,7 +45,6 @@ use self::failure::Failure;
 use self::guard::{Guard, Limits};
 use self::head::{Metadata, Target};
 use self::session::{Event, Session, Shutdown};
-use super::busy_poll::{BUSY_POLL, BusyPoll};
 use super::connections::{Connections, Expire};
 use super::control::{Control, Phase};
 use super::gateway;
@@ -90,8 +89,6 @@ pub(super) async fn serve<S: Service>(
         parked: VecDeque::new(),
         requests: 0,
         now: None,
-        has_sent: false,
-        busy_poll: BusyPoll::default(),
         welcome: Welcome::Withheld,
     };
     let end = poll_fn(|context| connection.poll(context)).await;
@@ -143,9 +140,6 @@ struct Connection<S> {
     requests: usize,
     /// The current time, cached for one poll of the connection's task. `None` until it is first needed.
     now: Option<Instant>,
-    /// Whether the current poll of the connection's task has written frames to the socket.
-    has_sent: bool,
-    busy_poll: BusyPoll,
     welcome: Welcome,
 }
 
@@ -173,8 +167,6 @@ impl<S: Service> Connection<S> {
         self.transport.begin_poll();
         self.now = None;
         self.requests = 0;
-        self.has_sent = false;
-        let is_alone = self.connections.last_polled.record(self.calls.client().connection);
         if self.control.close.get() {
             return Poll::Ready(End::Done);
         }
@@ -202,23 +194,7 @@ impl<S: Service> Connection<S> {
         if !self.parked.is_empty() && self.calls.has_capacity() {
             context.waker().wake_by_ref();
         }
-        if is_alone && self.has_sent {
-            self.busy_poll(context);
-        }
         Poll::Pending
-    }
-
-    /// Busy-polls the socket for the next request, if no stream is open and the client has so far sent its requests back to back.
-    fn busy_poll(&mut self, context: &Context<'_>) {
-        let is_idle = self.unread.is_empty() && self.calls.session().open.is_empty();
-        if is_idle && !self.transport.is_encrypted() && self.busy_poll.is_due() {
-            let unread = &mut self.unread;
-            let came = self.transport.wait(BUSY_POLL, |bytes| unread.extend_from_slice(bytes));
-            self.busy_poll.record(came);
-            if came {
-                context.waker().wake_by_ref();
-            }
-        }
     }
 
     /// Adapts the connection's limits to memory pressure, and queues a due GOAWAY or keepalive PING. Runs first in each poll.
@@ -516,12 +492,10 @@ impl<S: Service> Connection<S> {
             }
         }
         let sender = &mut session.sender;
-        let has_frames = !sender.out.is_empty();
         match self.transport.poll_send_all(context, &mut sender.out, &mut sender.sent) {
             Poll::Pending => Ok(false),
             Poll::Ready(Err(_)) => Err(End::Done),
             Poll::Ready(Ok(())) => {
-                self.has_sent = has_frames;
                 self.control.acks.sent();
                 Ok(!session.ready.is_empty() && session.sender.is_open())
             }

@@ -82,6 +82,7 @@ fn without_refills() -> Options {
 /// Writes `flood` repeatedly until the server ends the connection. Returns what the server has sent.
 async fn flood(server: &Server, begin: &[u8], mut flood: impl FnMut(u32) -> Vec<u8>) -> Vec<u8> {
     let mut raw = server.raw().await;
+    until(|| server.connections.statistics().open.get() > 0).await;
     write(&mut raw, &preface()).await;
     write(&mut raw, begin).await;
     // The writes are small, so that the server's response arrives before the socket is full.

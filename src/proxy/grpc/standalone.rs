@@ -39,28 +39,22 @@ pub fn serve<S: Service>(
     let addresses: Vec<_> = listeners.iter().map(|(bound, _)| bound.local_address()).collect();
     let cpu = cpus::one(&addresses)?;
     let stopping = stop.clone();
-    let thread = spawn(
-        "urd-proxy",
-        cpu,
-        &stop,
-        || {},
-        move || async move {
-            let (draining, is_draining) = watch::channel(false);
-            let connections = net::Connections::new(options);
-            let calls = Arc::clone(&connections.statistics().methods);
-            let service = make(Front { is_draining, calls });
-            let accepting = net::accept_all(listeners, &service, &connections);
-            while !stopping.is_set() {
-                runtime::sleep(POLL_INTERVAL).await;
-            }
-            tracing::info!("stopping: no new connections, answering calls in flight");
-            // Close the listeners, by dropping the tasks that accept connections.
-            drop(accepting);
-            draining.send_replace(true);
-            connections.drain();
-            or(connections.drained(), runtime::sleep(limits::SHUTDOWN_TIMEOUT)).await;
-        },
-    )?;
+    let thread = spawn("urd-proxy", cpu, move || async move {
+        let (draining, is_draining) = watch::channel(false);
+        let connections = net::Connections::new(options);
+        let calls = Arc::clone(&connections.statistics().methods);
+        let service = make(Front { is_draining, calls });
+        let accepting = net::accept_all(listeners, &service, &connections);
+        while !stopping.is_set() {
+            runtime::sleep(POLL_INTERVAL).await;
+        }
+        tracing::info!("stopping: no new connections, answering calls in flight");
+        // Close the listeners, by dropping the tasks that accept connections.
+        drop(accepting);
+        draining.send_replace(true);
+        connections.drain();
+        or(connections.drained(), runtime::sleep(limits::SHUTDOWN_TIMEOUT)).await;
+    })?;
     manager.ready("serving clients");
     while !stop.is_set() {
         std::thread::sleep(POLL_INTERVAL);

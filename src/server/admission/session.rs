@@ -114,7 +114,7 @@ pub fn run(
     tracing::info!("asking the other members for the members of the cluster");
     let (sender, ended) = mpsc::channel();
     let body = move || async move { drop(sender.send(session.run(newcomer, listeners).await)) };
-    let thread = executor::spawn("urd-admission", cpus[0], stop, || {}, body)?;
+    let thread = executor::spawn("urd-admission", cpus[0], body)?;
     loop {
         match ended.recv_timeout(POLL_INTERVAL) {
             Ok(ended) => return executor::join(thread).map_err(RunError::from).and(ended),

@@ -43,7 +43,7 @@ impl Frontend {
         let counting = Rc::clone(&frontend);
         runtime::spawn_local(async move {
             loop {
-                runtime::sleep(COUNT_INTERVAL).await;
+                runtime::tick(COUNT_INTERVAL).await;
                 counting.count();
             }
         })

@@ -74,7 +74,7 @@ impl Inbox {
     }
 
     /// Wakes the log shard's loop after a minimal sleep, during which the executor polls for I/O. An immediate wake would keep
-    /// the loop runnable, and glommio would then see new requests only when its preemption timer fires.
+    /// the loop runnable, and the executor would then look for new requests only every few milliseconds.
     pub fn wake_after_arrivals(self: &Rc<Self>) {
         let inbox = Rc::clone(self);
         runtime::spawn_local(async move {

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use futures_lite::future::{or, pending, zip};
+use futures_lite::future::{or, pending};
 use urd_base::ids::Index;
 use urd_base::version::UNDERSTOOD;
 use urd_base::{limits, url};
@@ -89,7 +89,7 @@ impl LogExecutor {
         let local = Shard::new(0, Arc::clone(&shared), Uplink::Local(Rc::clone(&inbox)));
         self.start_proposing(&local);
         let frontend = Frontend::start(Rc::clone(&local), options::net(&self.config, &shared));
-        let ports = connect_shards(&frontend, &inbox, log_ends).await;
+        let ports = connect_shards(&frontend, &inbox, log_ends);
 
         let Data { mut driver, disk } = self.open_data(archive).await?;
         migration::begin(&local, &driver.publish(), &self.config.state_dir())?;
@@ -317,11 +317,10 @@ async fn check_data(
 }
 
 /// Connects the log shard's channels with the other shards. Returns a sending handle for each shard, indexed by its number.
-async fn connect_shards(own: &Rc<Frontend>, inbox: &Rc<Inbox>, ends: Vec<LogEnd>) -> Rc<[Port]> {
+fn connect_shards(own: &Rc<Frontend>, inbox: &Rc<Inbox>, ends: Vec<LogEnd>) -> Rc<[Port]> {
     let mut ports = vec![Port::Local(Rc::clone(own))];
-    for (to_shard, at_log) in ends {
-        let (outbox, mut receiver) = zip(Outbox::connect(to_shard), at_log.connect()).await;
-        ports.push(Port::Mesh(outbox));
+    for (to_shard, mut receiver) in ends {
+        ports.push(Port::Mesh(Outbox::start(to_shard)));
         let inbox = Rc::clone(inbox);
         runtime::spawn_local(async move {
             while let Some(message) = receiver.recv().await {

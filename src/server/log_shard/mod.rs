@@ -57,7 +57,7 @@ fn start_clock(inbox: &Rc<Inbox>, interval: Duration) -> Rc<Cell<u32>> {
     let (inbox, counted) = (Rc::clone(inbox), Rc::clone(&ticks));
     runtime::spawn_local(async move {
         loop {
-            runtime::sleep(interval).await;
+            runtime::tick(interval).await;
             counted.set(counted.get() + 1);
             inbox.wake();
         }

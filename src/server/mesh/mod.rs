@@ -13,8 +13,9 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::mpsc::{Receiver, Sender, channel};
 use urd_member::{Response, ShardRequest};
-use urd_runtime::channel::{self, ReceivingEnd, Sender, SendingEnd};
 use urd_runtime::{self as runtime, AcceptedTcpStream};
 
 use super::log_shard::signal::Signal;
@@ -56,16 +57,15 @@ pub enum ToShard {
 }
 
 /// A shard's end of its channels to and from the log shard.
-pub type ShardEnd = (SendingEnd<ToLog>, ReceivingEnd<ToShard>);
+pub type ShardEnd = (Sender<ToLog>, Receiver<ToShard>);
 
 /// The log shard's end of the channels with another shard.
-pub type LogEnd = (SendingEnd<ToShard>, ReceivingEnd<ToLog>);
+pub type LogEnd = (Sender<ToShard>, Receiver<ToLog>);
 
 /// Creates the channels between the log shard and one other shard, before their executors run.
 pub fn link() -> (LogEnd, ShardEnd) {
-    let io = runtime::choice().io;
-    let (to_shard, at_shard) = channel::bounded(io, CHANNEL_MESSAGES);
-    let (to_log, at_log) = channel::bounded(io, CHANNEL_MESSAGES);
+    let (to_shard, at_shard) = channel(CHANNEL_MESSAGES);
+    let (to_log, at_log) = channel(CHANNEL_MESSAGES);
     ((to_shard, at_log), (to_log, at_shard))
 }
 
@@ -80,10 +80,10 @@ pub struct Outbox<T: Send + 'static> {
 }
 
 impl<T: Send + 'static> Outbox<T> {
-    /// Connects the channel, and starts the task that sends queued messages. Call it on the executor that will post.
-    pub async fn connect(sender: SendingEnd<T>) -> Rc<Self> {
+    /// Starts the task that sends queued messages. Call it on the executor that will post.
+    pub fn start(sender: Sender<T>) -> Rc<Self> {
         let (queue, queued, draining) = Default::default();
-        let outbox = Rc::new(Self { sender: sender.connect().await, queue, queued, draining });
+        let outbox = Rc::new(Self { sender, queue, queued, draining });
         let sending = Rc::clone(&outbox);
         runtime::spawn_local(async move {
             let Self { sender, queue, queued, draining } = &*sending;
@@ -91,7 +91,7 @@ impl<T: Send + 'static> Outbox<T> {
                 queued.wait().await;
                 loop {
                     let Some(message) = queue.borrow_mut().pop_front() else { break };
-                    if !sender.send(message).await {
+                    if sender.send(message).await.is_err() {
                         return;
                     }
                 }
@@ -108,7 +108,7 @@ impl<T: Send + 'static> Outbox<T> {
             self.queue.borrow_mut().push_back(message);
             return;
         }
-        if let Err(message) = self.sender.try_send(message) {
+        if let Err(TrySendError::Full(message)) = self.sender.try_send(message) {
             self.queue.borrow_mut().push_back(message);
             self.draining.set(true);
             self.queued.set();

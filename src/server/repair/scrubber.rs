@@ -84,7 +84,7 @@ impl Scrubber {
                 }
                 written = Some(known);
             }
-            runtime::sleep(LOOK_INTERVAL).await;
+            runtime::tick(LOOK_INTERVAL).await;
         }
     }
 
@@ -97,7 +97,7 @@ impl Scrubber {
     async fn scrub_when_due(&self, mut last: SystemTime) {
         let (scrubs, interval) = (&self.shard.state().scrubs, self.config.scrub_interval);
         loop {
-            runtime::sleep(LOOK_INTERVAL).await;
+            runtime::tick(LOOK_INTERVAL).await;
             // A last scrub in the future means a wrong clock, so a scrub is due.
             let is_due = !interval.is_zero() && !last.elapsed().is_ok_and(|it| it < interval);
             let Some(number) = scrubs.begin(is_due && !self.shard.is_starting()) else { continue };

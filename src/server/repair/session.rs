@@ -111,7 +111,7 @@ pub fn run(
     let listeners = listen::open(Scope::Peers, config, certificates, stop)?;
     let (sender, ended) = mpsc::channel();
     let body = move || async move { drop(sender.send(session.run(listeners).await)) };
-    let thread = executor::spawn("urd-repair", cpus[0], stop, || {}, body)?;
+    let thread = executor::spawn("urd-repair", cpus[0], body)?;
     loop {
         match ended.recv_timeout(POLL_INTERVAL) {
             Ok(ended) => return executor::join(thread).map_err(RunError::from).and(ended),

@@ -62,7 +62,7 @@ pub use self::shared::Shared;
 /// While a shard is at half of its limit of waiting writes, a connection with more requests in progress than this gets "too many
 /// requests", so that other connections find capacity.
 const REQUESTS_OF_A_BUSY_CONNECTION_MAX: usize = 5_000;
-/// Interval at which requests are checked for timeouts.
+/// Interval at which requests are checked for timeouts, and a shard records that it runs.
 const TIMEOUT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The state of one executor that serves clients, with the requests that it has sent to the log shard.
@@ -153,8 +153,9 @@ impl Shard {
         let shard = Rc::clone(self);
         self.spawn(async move {
             loop {
-                runtime::sleep(TIMEOUT_INTERVAL).await;
+                runtime::tick(TIMEOUT_INTERVAL).await;
                 let now = Instant::now();
+                shard.shared.progress.record_shard(shard.id, now);
                 shard.end_overdue(now);
                 let leader = shard.shared.published.load().leader;
                 // As in etcd, the leader counts as lost after three election timeouts without one.

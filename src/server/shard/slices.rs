@@ -14,7 +14,7 @@ use urd_runtime as runtime;
 use crate::api::node::State;
 
 /// The shortest pause between slices of a large read. A sleep, however short, ends only when no task can run and the executor has
-/// polled for new packets. Yielding instead would delay that poll for up to 100 ms (see `runtime`).
+/// polled for new packets. Yielding instead would delay that poll for milliseconds (see `runtime`).
 const PAUSE_MIN: Duration = Duration::from_micros(1);
 /// The initial pause between slices of a large read when writes are being committed and another process competes for the shard's
 /// CPU. The pause doubles up to `PAUSE_MAX` as long as that is the case.

@@ -16,7 +16,7 @@ use crate::api::http::starting::Starting;
 use crate::net::{self, accept_all};
 use crate::server::listeners::listen::Listening;
 use crate::system::executor::spawn;
-use crate::system::stop::{POLL_INTERVAL, Stop};
+use crate::system::stop::POLL_INTERVAL;
 
 /// Time after which a member that is still starting begins to answer health probes: half of Kubernetes' default probe timeout.
 const DELAY: Duration = Duration::from_millis(500);
@@ -30,14 +30,12 @@ pub struct EarlyProbes(Option<(Sender<()>, JoinHandle<()>)>);
 
 impl EarlyProbes {
     /// Starts the thread that answers probes. `None` without listeners, or if creating a descriptor or the thread fails.
-    pub fn start(
-        listeners: &[Listening],
-        reason: &'static str,
-        cpus: &[usize],
-        stop: &Stop,
-    ) -> Option<Self> {
+    pub fn start(listeners: &[Listening], reason: &'static str, cpus: &[usize]) -> Option<Self> {
         // Answer health probes on the member's last CPU, since the log shard is busy on the first one.
-        let (cpu, stop) = (*cpus.last().filter(|_| !listeners.is_empty())?, stop.clone());
+        if listeners.is_empty() {
+            return None;
+        }
+        let cpu = *cpus.last()?;
         let start = || -> io::Result<Self> {
             let listeners =
                 listeners.iter().map(|(bound, options)| Ok((bound.try_clone()?, options.clone())));
@@ -48,7 +46,7 @@ impl EarlyProbes {
                     return;
                 }
                 let body = move || serve(listeners, reason, ended, GRACE);
-                match spawn("urd-probes", cpu, &stop, || {}, body) {
+                match spawn("urd-probes", cpu, body) {
                     Ok(executor) => drop(executor.join()),
                     Err(error) => warn(&error),
                 }

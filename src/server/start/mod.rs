@@ -18,9 +18,7 @@ mod survivor;
 use std::cell::OnceCell;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
-use std::time::Instant;
 
-use futures_lite::future::zip;
 use urd_base::limits;
 use urd_config::Config;
 use urd_member::End;
@@ -136,7 +134,7 @@ fn start(
     let metrics = listen::open(Scope::Metrics, config, &certificates, stop)?;
     let restores = is_first_start && config.restore.is_some() && !restart::ORIGIN.has_opened;
     let reason = status(has_taken_over, damaged.is_some(), restores);
-    let early_probes = EarlyProbes::start(&metrics, reason, &cpus, stop);
+    let early_probes = EarlyProbes::start(&metrics, reason, &cpus);
     let opened = OnceCell::new();
     let start =
         Start { certificates: &certificates, listeners: &opened, cpus: &cpus, stop, manager };
@@ -227,7 +225,7 @@ pub(super) fn answer_probes(config: &Config, reason: &'static str) -> Option<Ear
     let stop = Stop::default();
     let certificates = Certificates::load(config, false).ok()?;
     let metrics = listen::open(Scope::Metrics, config, &certificates, &stop).ok()?;
-    EarlyProbes::start(&metrics, reason, &cpus::of(config).ok()?, &stop)
+    EarlyProbes::start(&metrics, reason, &cpus::of(config).ok()?)
 }
 
 /// The text that failed probes show during this start.
@@ -304,7 +302,7 @@ fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<End, RunE
         log_ends.push(log_end);
         let (options, own) = (options::net(&log.config, &shared), Arc::clone(&shared));
         let body = move || run_shard(id, own, options, shard_end);
-        threads.push(spawn_shard("urd-shard", id, &shared, &stop, body)?);
+        threads.push(spawn_shard("urd-shard", id, &shared, body)?);
     }
 
     let watched = survivor::watch(&log.config, &shared, &stop);
@@ -316,7 +314,7 @@ fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<End, RunE
         // Sending fails only if the main thread has given up the start, so the error is ignored.
         reports.send(Report::Ended(ended)).ok();
     };
-    threads.push(spawn_shard("urd-log", 0, &shared, &stop, body)?);
+    threads.push(spawn_shard("urd-log", 0, &shared, body)?);
 
     let ended = supervisor::run(&reported, manager, &shared, &stop)?;
     threads.into_iter().try_for_each(join)?;
@@ -326,24 +324,21 @@ fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<End, RunE
     Ok(ended)
 }
 
-/// Starts the executor of shard `id` on its CPU. It records when it last ran, so that a hang trips systemd's watchdog.
+/// Starts the executor of shard `id` on its CPU.
 fn spawn_shard<T: Future<Output = ()> + 'static>(
     name: &str,
     id: usize,
     shared: &Arc<Shared>,
-    stop: &Stop,
     body: impl FnOnce() -> T + Send + 'static,
 ) -> Result<JoinHandle<()>, SystemError> {
     let cpu = *shared.cpus.get(id).or(shared.cpus.last()).ok_or_else(cpus::none)?;
-    let shared = Arc::clone(shared);
-    spawn(name, cpu, stop, move || shared.progress.record_shard(id, Instant::now()), body)
+    spawn(name, cpu, body)
 }
 
 /// Runs a shard that serves connections and nothing else.
 async fn run_shard(id: usize, shared: Arc<Shared>, options: net::Options, ends: ShardEnd) {
-    let (to_log, at_shard) = ends;
-    // Connect the channels to and from the log shard concurrently: each `connect` waits until the log shard connects too.
-    let (outbox, mut receiver) = zip(Outbox::connect(to_log), at_shard.connect()).await;
+    let (to_log, mut receiver) = ends;
+    let outbox = Outbox::start(to_log);
     let frontend = Frontend::start(Shard::new(id, shared, Uplink::Mesh(outbox)), options);
     while let Some(message) = receiver.recv().await {
         if matches!(message, ToShard::End) {

@@ -25,7 +25,7 @@ pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
     let (shared, transport) = (Arc::clone(shared), Rc::clone(transport));
     runtime::spawn_local(async move {
         loop {
-            runtime::sleep(INTERVAL).await;
+            runtime::tick(INTERVAL).await;
             if shared.member_reports.is_wanted.swap(false, Relaxed) {
                 refresh(&shared, &transport).await;
             }

@@ -5,7 +5,7 @@
 //! | modules import in one direction ([`DIRECTIONS`]) | a part can be understood, tested and simulated without those above it |
 //! | no circles between the files of a crate ([`circles`]) | the files can be read in an order |
 //! | `engine`, `store` and `tree` name no clock, socket, randomness or hash map ([`FORBIDDEN_IN_THE_STATE_MACHINE`]) | all members must have the same data |
-//! | glommio only in `runtime` and the log's disk ([`GLOMMIO_FILES`]) | everything else also runs on epoll |
+//! | glommio only in `runtime` ([`GLOMMIO_FILES`]) | everything else also runs on epoll |
 //! | `unsafe` only in [`UNSAFE_FILES`] | these files can be reviewed again |
 //! | every file begins with `//!` | a reader learns its purpose first |
 //! | every `TODO` has an issue | temporary code is removed |
@@ -74,7 +74,7 @@ const FORBIDDEN_IN_THE_STATE_MACHINE: &[&str] = &[
 ];
 
 /// Beginnings of the paths that may name glommio.
-const GLOMMIO_FILES: &[&str] = &["src/runtime/", "wal/src/disk/uring.rs", "wal/tests/real_disk.rs"];
+const GLOMMIO_FILES: &[&str] = &["src/runtime/"];
 
 /// Programs with `test = false`, which spares building them twice.
 const PROGRAMS_WITHOUT_TESTS: [&str; 3] =
@@ -85,14 +85,17 @@ const UNSAFE_FILES: &[&str] = &[
     "wal/src/disk/map.rs",               // mapped log segments, read at recovery
     "src/engine/map.rs",                 // the mapped files of the store; prefetch instructions
     "src/server/repair/restart.rs",      // the handler of SIGBUS
-    "src/engine/direct.rs",              // reads past the page cache, with the kernel's AIO
+    "wal/src/disk/ring.rs",              // writes and reads of the engine's files on a ring
     "src/store/tree/map.rs",             // the mapped checkpoint of an earlier release
     "src/runtime/allocator.rs",          // an option of mimalloc that its crate does not offer
     "src/runtime/polled.rs",             // descriptors registered with tokio
-    "src/runtime/ring_writes.rs", // writes prepared with a flag that glommio has no option for
-    "src/runtime/rings.rs", // rings made to probe the kernel, or with a flag that glommio has no option for
-    "src/runtime/socket.rs", // sockets handed to glommio as descriptors
-    "src/runtime/usage.rs", // getrusage, which rustix lacks
+    "src/runtime/ring/buffers.rs",       // memory that is shared with the kernel
+    "src/runtime/ring/driver.rs",        // the read of an eventfd
+    "src/runtime/ring/inbound.rs",       // receives on the ring
+    "src/runtime/ring/once.rs",          // polls and writes on the ring
+    "src/runtime/ring/outbound.rs",      // sends on the ring
+    "src/runtime/ring/queue.rs",         // requests that name memory for the kernel
+    "src/runtime/usage.rs",              // getrusage, which rustix lacks
     "tools/verify/src/fuzz/counters.rs", // the compiler's counters of edges, in a build for coverage only
 ];
 

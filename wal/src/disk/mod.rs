@@ -12,6 +12,7 @@
 //! - a name that was created, changed or removed is durable once a later [`Disk::sync_directory`]
 //!   has returned; until then, any subset of the changes may be durable.
 
+mod buffer;
 pub mod gradual;
 mod map;
 pub mod memory;
@@ -20,7 +21,7 @@ pub mod plain;
 mod probe;
 pub mod read_only;
 pub mod real;
-mod uring;
+pub mod ring;
 
 pub use self::map::Mapped;
 

@@ -1,4 +1,4 @@
-//! Writes many pieces to a file through the page cache, and flushes them in portions.
+//! Writes many pieces to a file through the page cache, and flushes them in portions, without io_uring.
 //!
 //! Copying a portion to the page cache takes about as long as the disk needs for it. So a second thread flushes one portion
 //! while the next one is copied.
@@ -10,7 +10,7 @@ use std::sync::mpsc;
 use std::thread;
 
 /// An I/O error with a file offset: that of the failed write, or of the last write before a failed `fdatasync`.
-type Failed = (u64, io::Error);
+pub(super) type Failed = (u64, io::Error);
 
 /// Writes each `(offset, bytes)` to `file`, with an `fdatasync` after every `at_once` bytes. A shorter remainder is not synced.
 pub(super) fn write(

@@ -11,7 +11,6 @@ use std::path::Path;
 use rustix::fs::{AtFlags, CWD, OFlags, StatxFlags};
 use rustix::io::Errno;
 
-use super::uring;
 use crate::format;
 
 /// A temporary file that tests for `O_DIRECT` support when a directory is opened. If a crash leaves it behind, the next opening
@@ -30,8 +29,6 @@ pub(super) const MEMORY_ALIGNMENT: usize = 4096;
 pub(super) struct Capabilities {
     /// Whether writes use `O_DIRECT`, and bypass the page cache.
     pub is_direct: bool,
-    /// Whether glommio can write files on the probed file system through io_uring.
-    pub suits_ring: bool,
     /// The block size in bytes: offsets and lengths of writes are multiples of it.
     pub block: u32,
     pub warning: Option<String>,
@@ -40,32 +37,27 @@ pub(super) struct Capabilities {
 impl Capabilities {
     fn cached(directory: &Path, warning: &str) -> Self {
         let warning = Some(format!("{}: {warning}", directory.display()));
-        Self { is_direct: false, suits_ring: false, block: format::HEADER_AREA_BYTES, warning }
+        Self { is_direct: false, block: format::HEADER_AREA_BYTES, warning }
     }
 }
 
-/// Finds out whether files in `directory` can be written with `O_DIRECT` and io_uring, and their block size. Blocks the thread.
+/// Finds out whether files in `directory` can be written with `O_DIRECT`, and their block size. Blocks the thread.
 pub(super) fn examine(directory: &Path) -> io::Result<Capabilities> {
     let kind = rustix::fs::statfs(directory)?.f_type as u32;
     if kind == TMPFS_MAGIC || kind == RAMFS_MAGIC {
         let warning =
             "a file system in memory: nothing written here survives a restart of the machine";
-        let suits_ring =
-            kind == TMPFS_MAGIC && uring::supports(rustix::fs::stat(directory)?.st_dev);
-        return Ok(Capabilities { suits_ring, ..Capabilities::cached(directory, warning) });
+        return Ok(Capabilities::cached(directory, warning));
     }
     let path = directory.join(PROBE);
     let file =
         OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
-    let (status, alignment) = (rustix::fs::fstat(&file), alignment(&path));
+    let alignment = alignment(&path);
     // Close the file before removing it: NFS keeps a removed file under another name while it is open.
     drop(file);
     fs::remove_file(&path)?;
     Ok(match block(alignment?) {
-        Ok(block) => {
-            let suits_ring = uring::supports(status?.st_dev);
-            Capabilities { is_direct: true, suits_ring, block, warning: None }
-        }
+        Ok(block) => Capabilities { is_direct: true, block, warning: None },
         Err(reason) => Capabilities::cached(
             directory,
             &format!(

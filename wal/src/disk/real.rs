@@ -7,33 +7,39 @@
 //! Where the log cannot use `O_DIRECT`, the same writes go through the page cache, still with
 //! `O_DSYNC`: as durable, but slower. On tmpfs nothing is durable. A warning reports either.
 //!
-//! Writes above 4 KiB go through io_uring where that is possible (`uring`). All other calls, and otherwise the
-//! writes too, run on the caller's [`Threads`]. The flags of the files are the same in both cases.
+//! All calls run on the caller's [`Threads`], which may pass writes to io_uring.
 //!
 //! Does not lock the directory; the server does.
 
 use std::fs::{self, OpenOptions};
 use std::future::Future;
 use std::io;
-use std::ops::Range;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use rustix::fs::OFlags;
 
-use super::probe::{self, Capabilities, MEMORY_ALIGNMENT};
-use super::{Disk, File, gradual, make_directory, pieces, plain, read_only, uring};
-
-/// Writes up to this size, such as a lone client's, go to a thread even where io_uring works. Beside busy processes, a durable
-/// write through io_uring often takes until the scheduler's next tick, and that of a thread does not.
-const THREAD_WRITE_BYTES: usize = 4096;
+use super::buffer::Buffers;
+pub use super::buffer::RealBuffer;
+use super::probe::{self, Capabilities};
+use super::{Disk, File, gradual, make_directory, pieces, plain, read_only, ring};
 
 /// Runs blocking calls away from the executor.
 pub trait Threads: 'static {
-    /// Whether the executor is glommio's, so that writes can go through its io_uring.
+    /// Whether files are written through io_uring.
     fn has_ring(&self) -> bool;
+
+    /// Writes `buffer` at `offset`, and returns how many bytes were written.
+    fn write(
+        &self,
+        file: Arc<fs::File>,
+        offset: u64,
+        buffer: RealBuffer,
+    ) -> impl Future<Output = io::Result<usize>> {
+        self.run(move || buffer.write_to(&file, offset))
+    }
 
     /// Runs the blocking function `work` off the executor's thread, without waiting for functions that were passed earlier.
     fn run<T: Send + 'static>(
@@ -62,6 +68,7 @@ struct Shared<T> {
     directory: Arc<fs::File>,
     capabilities: Capabilities,
     threads: T,
+    buffers: Buffers,
 }
 
 impl<T: Threads> RealDisk<T> {
@@ -74,67 +81,31 @@ impl<T: Threads> RealDisk<T> {
             Ok((Arc::new(fs::File::open(&path)?), probe::examine(&path)?, path))
         };
         let (directory, capabilities, path) = threads.run(open).await?;
-        Ok(Self(Rc::new(Shared { path, directory, capabilities, threads })))
+        let buffers = Buffers::default();
+        Ok(Self(Rc::new(Shared { path, directory, capabilities, threads, buffers })))
     }
 
     /// Whether large writes go through io_uring, and not through threads.
     pub fn uses_ring(&self) -> bool {
-        self.0.capabilities.suits_ring && self.0.threads.has_ring()
+        self.0.threads.has_ring()
     }
 
     async fn open_file(&self, name: &str, flags: OFlags) -> io::Result<RealFile<T>> {
         let (path, mut options) = (self.0.path.join(name), OpenOptions::new());
         options.write(true).mode(0o600).custom_flags(flags.bits() as i32);
         let file = Arc::new(self.0.threads.run(move || options.open(path)).await?);
-        Ok(RealFile { ring: None, file, disk: self.clone() })
+        Ok(RealFile { file, disk: self.clone() })
     }
 
     /// Opens a file for writes of whole blocks.
     async fn open_blocks(&self, name: &str, mut flags: OFlags) -> io::Result<RealFile<T>> {
         flags.set(OFlags::DIRECT, self.0.capabilities.is_direct);
-        let mut file = self.open_file(name, flags).await?;
-        if self.uses_ring() {
-            let path = self.0.path.join(name);
-            file.ring = Some(uring::File::open(&path, flags & OFlags::DSYNC).await?);
-        }
-        Ok(file)
-    }
-}
-
-/// Memory that is aligned for `O_DIRECT`. Clones share it.
-#[derive(Clone)]
-pub struct RealBuffer(Memory);
-
-#[derive(Clone)]
-enum Memory {
-    Ring(Rc<uring::Buffer>),
-    /// A heap allocation, and the range in it that is aligned for `O_DIRECT`.
-    Heap(Arc<Vec<u8>>, Range<usize>),
-}
-
-impl AsRef<[u8]> for RealBuffer {
-    fn as_ref(&self) -> &[u8] {
-        match &self.0 {
-            Memory::Ring(buffer) => buffer.as_bytes(),
-            Memory::Heap(bytes, aligned) => &bytes[aligned.clone()],
-        }
-    }
-}
-
-impl AsMut<[u8]> for RealBuffer {
-    fn as_mut(&mut self) -> &mut [u8] {
-        let bytes = match &mut self.0 {
-            Memory::Ring(buffer) => Rc::get_mut(buffer).map(uring::Buffer::as_bytes_mut),
-            Memory::Heap(bytes, aligned) => Arc::get_mut(bytes).map(|it| &mut it[aligned.clone()]),
-        };
-        bytes.expect("invariant: a buffer with a clone is not changed")
+        self.open_file(name, flags).await
     }
 }
 
 /// An open file of a [`RealDisk`].
 pub struct RealFile<T> {
-    ring: Option<uring::File>,
-    /// The file's descriptor for blocking system calls, which do not go through io_uring.
     file: Arc<fs::File>,
     disk: RealDisk<T>,
 }
@@ -145,39 +116,26 @@ impl<T> RealFile<T> {
     }
 }
 
-fn write_at(file: &fs::File, offset: u64, bytes: &[u8]) -> io::Result<usize> {
-    loop {
-        match file.write_at(bytes, offset) {
-            // Retry a write that a signal has interrupted: it has written nothing.
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            written => return written,
-        }
-    }
-}
-
 impl<T: Threads> File for RealFile<T> {
     type Buffer = RealBuffer;
 
     async fn write(&self, offset: u64, buffer: RealBuffer) -> io::Result<usize> {
-        match (buffer.0, &self.ring) {
-            (Memory::Ring(buffer), Some(ring)) => ring.write(offset, buffer).await,
-            (Memory::Ring(_), None) => Err(io::Error::other("a buffer of another disk")),
-            (Memory::Heap(bytes, aligned), _) => {
-                let file = Arc::clone(&self.file);
-                self.threads().run(move || write_at(&file, offset, &bytes[aligned])).await
-            }
-        }
+        self.threads().write(Arc::clone(&self.file), offset, buffer).await
     }
 
-    /// Writes each piece at its offset, on a helper thread. io_uring made checkpoints ten times slower: it hands buffered ext4
-    /// writes to kernel workers one by one, and each write then waits for a busy shard.
+    /// Computes the pieces on a helper thread, which writes them through its own ring where it can.
     async fn write_pieces(
         &self,
         pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
         at_once: usize,
     ) -> Result<(), (u64, io::Error)> {
         let file = Arc::clone(&self.file);
-        self.threads().run(move || pieces::write(&file, pieces, at_once)).await
+        let has_ring = self.disk.uses_ring();
+        let write = move || match has_ring && ring::is_available() {
+            true => ring::write_pieces(&file, pieces, at_once),
+            false => pieces::write(&file, pieces, at_once),
+        };
+        self.threads().run(write).await
     }
 
     async fn sync(&self) -> io::Result<()> {
@@ -196,10 +154,7 @@ impl<T: Threads> File for RealFile<T> {
     }
 
     async fn close(self) -> io::Result<()> {
-        let Self { ring, file, disk } = self;
-        if let Some(ring) = ring {
-            ring.close().await?;
-        }
+        let Self { file, disk } = self;
         // Closing a file can wait for the file system's journal, or for a server.
         disk.0.threads.run(move || drop(file)).await;
         Ok(())
@@ -232,13 +187,7 @@ impl<T: Threads> Disk for RealDisk<T> {
     }
 
     fn buffer(&self, bytes: usize) -> RealBuffer {
-        if self.uses_ring() && bytes > THREAD_WRITE_BYTES {
-            return RealBuffer(Memory::Ring(Rc::new(uring::buffer(bytes))));
-        }
-        let memory = vec![0; bytes + MEMORY_ALIGNMENT];
-        let address = memory.as_ptr().addr();
-        let begin = address.next_multiple_of(MEMORY_ALIGNMENT) - address;
-        RealBuffer(Memory::Heap(Arc::new(memory), begin..begin + bytes))
+        self.0.buffers.take(bytes)
     }
 
     async fn create(&self, name: &str) -> io::Result<RealFile<T>> {

@@ -1,0 +1,92 @@
+//! Wakes an executor on epoll when its earliest timer expires.
+//!
+//! tokio's timers round up to the next millisecond, and large reads and background work wait for a timer before each slice. So
+//! the executor has a timerfd.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+    timerfd_settime,
+};
+
+use super::polled::Polled;
+
+/// An executor does not sleep for a timer that expires within this time: the interrupt would take about as long.
+pub(super) const SOON: Duration = Duration::from_micros(10);
+
+pub(super) struct Alarm {
+    timerfd: Polled<OwnedFd>,
+    /// When the timerfd expires; `None` if it is not armed. Dropping a timer does not re-arm it, which saves a system call.
+    rings_at: Cell<Option<Instant>>,
+    /// Whether a timer expires within [`SOON`], so that the timers are checked without waiting for the timerfd.
+    is_due: Cell<bool>,
+    /// Waker of the task that expires timers. `None` while that task yields to let tokio poll the sockets: a wake-up would end
+    /// the yield too early.
+    waiter: Cell<Option<Waker>>,
+}
+
+impl Alarm {
+    /// Must be called in the context of a tokio runtime.
+    pub(super) fn new() -> io::Result<Self> {
+        let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
+        let timerfd = Polled::new(timerfd_create(TimerfdClockId::Monotonic, flags)?);
+        timerfd.registration()?;
+        Ok(Self {
+            timerfd,
+            rings_at: Cell::new(None),
+            is_due: Cell::new(false),
+            waiter: Cell::new(None),
+        })
+    }
+
+    /// Arranges that [`Alarm::wait`] returns at `at` or earlier.
+    pub(super) fn schedule(&self, at: Instant) {
+        if self.rings_at.get().is_some_and(|earlier| earlier <= at) {
+            return;
+        }
+        let left = at.saturating_duration_since(Instant::now());
+        if left <= SOON {
+            self.is_due.set(true);
+            if let Some(waiter) = self.waiter.take() {
+                waiter.wake();
+            }
+            return;
+        }
+        let it_value = Timespec::try_from(left).expect("invariant: an Instant fits a timespec");
+        let once = Itimerspec { it_value, it_interval: Timespec::default() };
+        timerfd_settime(self.timerfd.file(), TimerfdTimerFlags::empty(), &once)
+            .expect("invariant: a timerfd takes any valid time");
+        self.rings_at.set(Some(at));
+    }
+
+    /// Waits for the scheduled time, and until tokio has polled for new packets.
+    pub(super) async fn wait(&self) {
+        poll_fn(|context| self.poll_wait(context)).await;
+        if self.is_due.take() {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    fn poll_wait(&self, context: &mut Context<'_>) -> Poll<()> {
+        self.waiter.set(None);
+        let timerfd = self.timerfd.registration().expect("invariant: `new` has registered it");
+        if let Poll::Ready(Ok(mut ready)) = timerfd.poll_read_ready(context) {
+            ready.clear_ready();
+            // Ignore errors: the read fails if the timerfd was armed again after it expired. The caller schedules the next timer.
+            rustix::io::read(self.timerfd.file(), &mut [0; 8]).ok();
+            self.rings_at.set(None);
+            return Poll::Ready(());
+        }
+        if self.is_due.get() {
+            return Poll::Ready(());
+        }
+        self.waiter.set(Some(context.waker().clone()));
+        Poll::Pending
+    }
+}

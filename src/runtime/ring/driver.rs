@@ -1,0 +1,154 @@
+//! The task that connects glommio's tasks with the ring.
+//!
+//! The driver is always runnable, so glommio never sleeps and never looks at its own rings. It has a turn after all other
+//! runnable tasks, and submits their sends. If no task is runnable then, it sleeps in the ring until a completion, a timer or
+//! another thread wakes it.
+
+use std::cell::Cell;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::{Duration, Instant};
+
+use futures_lite::future::yield_now;
+use glommio::{LocalExecutor, LocalExecutorBuilder};
+use io_uring::opcode;
+use io_uring::types::Fd;
+use rustix::io::Errno;
+
+use super::crowd::GATHERED_MAX;
+use super::queue::{Owner, RING, Ring, Urgency};
+use super::wakers::{Mailbox, Tracked, WAKERS, Wakers};
+use crate::alarm::SOON;
+use crate::entered::Entered;
+use crate::timer::Timers;
+
+/// While tasks stay runnable, the driver looks for completions and expired timers at this interval.
+const BUSY_INTERVAL: Duration = Duration::from_millis(5);
+/// The longest sleep, for an executor without timers.
+const SLEEP_MAX: Duration = Duration::from_secs(3600);
+/// glommio's preemption timer must not expire: if it does before the first task has run, glommio sleeps with runnable tasks.
+const NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+/// Entries of each of glommio's unused rings.
+pub(crate) const GLOMMIO_RING_ENTRIES: u32 = 16;
+
+/// An executor on io_uring.
+pub(crate) struct RingExecutor {
+    glommio: LocalExecutor,
+    driver: Rc<Driver>,
+}
+
+impl RingExecutor {
+    /// The executor is not pinned to a CPU: to pin it, glommio reads `/sys`, which a container may not have.
+    pub(crate) fn new(ring: Ring, timers: Rc<Timers>) -> io::Result<Self> {
+        let builder = LocalExecutorBuilder::default().preempt_timer(NEVER);
+        let glommio = builder.io_memory(0).ring_depth(GLOMMIO_RING_ENTRIES as usize).make()?;
+        let wakers = Rc::new(Wakers::new()?);
+        let mailbox = Arc::clone(&wakers.mailbox);
+        let doorbell =
+            Rc::new(Doorbell { mailbox, count: AtomicU64::new(0), is_read: Cell::new(false) });
+        Ok(Self {
+            glommio,
+            driver: Rc::new(Driver { ring: Rc::new(ring), wakers, timers, doorbell }),
+        })
+    }
+
+    pub(crate) fn run<T>(&self, future: Pin<Box<dyn Future<Output = T> + '_>>) -> T {
+        let Driver { ring, wakers, .. } = &*self.driver;
+        let _ring = Entered::new(&RING, ring);
+        let _wakers = Entered::new(&WAKERS, wakers);
+        ring.is_driven.set(true);
+        wakers.is_running.set(true);
+        let output = self.glommio.run(async {
+            let driving = glommio::spawn_local(Rc::clone(&self.driver).drive());
+            let output = Tracked::new(future).await;
+            wakers.is_running.set(false);
+            driving.await;
+            output
+        });
+        ring.is_driven.set(false);
+        ring.collect();
+        output
+    }
+
+    /// Drops the tasks that are left.
+    pub(crate) fn end(&self) {
+        self.run(Box::pin(async { self.driver.wakers.clear() }));
+    }
+}
+
+struct Driver {
+    ring: Rc<Ring>,
+    wakers: Rc<Wakers>,
+    timers: Rc<Timers>,
+    doorbell: Rc<Doorbell>,
+}
+
+impl Driver {
+    async fn drive(self: Rc<Self>) {
+        let mut looked = Instant::now();
+        loop {
+            // The tasks that are runnable now run before the next turn.
+            self.wakers.has_runnable.set(false);
+            yield_now().await;
+            if !self.wakers.is_running.get() {
+                return;
+            }
+            self.ring.submit_urgent();
+            if !self.wakers.has_runnable.get() {
+                self.sleep();
+            } else if looked.elapsed() >= BUSY_INTERVAL {
+                self.ring.collect();
+            } else {
+                continue;
+            }
+            self.wakers.deliver();
+            looked = Instant::now();
+            self.timers.expire(looked);
+        }
+    }
+
+    /// Waits for a completion, the next timer, or a wake-up from another thread.
+    fn sleep(&self) {
+        let now = Instant::now();
+        let pause = self.timers.next().map_or(SLEEP_MAX, |at| at.saturating_duration_since(now));
+        if pause <= SOON || self.ring.has_urgent() || !self.wakers.fall_asleep() {
+            return self.ring.collect();
+        }
+        self.doorbell.read(&self.ring);
+        match self.ring.crowd.begin_sleep(now) {
+            Some(delay) => self.ring.wait(GATHERED_MAX, pause.min(delay)),
+            None => self.ring.wait(1, pause),
+        }
+    }
+}
+
+/// Reads the mailbox's eventfd, so that a write to it ends the sleep in the ring.
+struct Doorbell {
+    mailbox: Arc<Mailbox>,
+    /// The kernel stores the eventfd's counter here. Nothing reads it.
+    count: AtomicU64,
+    is_read: Cell<bool>,
+}
+
+impl Doorbell {
+    #[allow(unsafe_code)]
+    fn read(self: &Rc<Self>, ring: &Ring) {
+        if self.is_read.replace(true) {
+            return;
+        }
+        let eventfd = Fd(self.mailbox.eventfd.as_raw_fd());
+        let entry = opcode::Read::new(eventfd, self.count.as_ptr().cast(), 8).build();
+        // SAFETY: `self` keeps the eventfd open, and does not touch `count`.
+        unsafe { ring.queue(entry, self.clone(), Urgency::Later) };
+    }
+}
+
+impl Owner for Doorbell {
+    fn complete(self: Rc<Self>, _: &Ring, _: Result<usize, Errno>, _: u32) {
+        self.is_read.set(false);
+    }
+}

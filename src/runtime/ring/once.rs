@@ -1,0 +1,101 @@
+//! Requests with one completion, which a task awaits.
+#![allow(unsafe_code)]
+
+use std::cell::Cell;
+use std::fs::File;
+use std::future::poll_fn;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+
+use io_uring::types::Fd;
+use io_uring::{opcode, squeue};
+use rustix::io::Errno;
+use urd_wal::disk::real::RealBuffer;
+
+use super::queue::{Key, Owner, Ring, Urgency};
+
+struct Once<T> {
+    /// The request's descriptor and memory.
+    _resources: T,
+    result: Cell<Option<Result<usize, Errno>>>,
+    waiter: Cell<Option<Waker>>,
+    /// `None` once the request has completed.
+    key: Cell<Option<Key>>,
+}
+
+impl<T> Owner for Once<T> {
+    fn complete(self: Rc<Self>, _: &Ring, result: Result<usize, Errno>, _: u32) {
+        self.key.set(None);
+        self.result.set(Some(result));
+        if let Some(waiter) = self.waiter.take() {
+            waiter.wake();
+        }
+    }
+}
+
+impl<T: 'static> Once<T> {
+    /// # Safety
+    /// `resources` has the descriptor and the memory of `entry`, and moving it does not move that memory.
+    unsafe fn queue(ring: &Ring, entry: squeue::Entry, resources: T) -> Rc<Self> {
+        let once = Rc::new(Self {
+            _resources: resources,
+            result: Cell::new(None),
+            waiter: Cell::new(None),
+            key: Cell::new(None),
+        });
+        // SAFETY: `once` keeps the resources, and never touches them.
+        once.key.set(Some(unsafe { ring.queue(entry, once.clone(), Urgency::Soon) }));
+        once
+    }
+
+    async fn result(&self) -> io::Result<usize> {
+        let result = poll_fn(|context| {
+            self.waiter.set(Some(context.waker().clone()));
+            self.result.get().map_or(Poll::Pending, Poll::Ready)
+        });
+        Ok(result.await?)
+    }
+}
+
+/// Cancels a request when it is dropped, at once: a listener's port must be free when its task is gone.
+struct Canceller<'a>(&'a Ring, &'a Cell<Option<Key>>);
+
+impl Drop for Canceller<'_> {
+    fn drop(&mut self) {
+        if let Some(key) = self.1.get() {
+            self.0.cancel(key);
+            self.0.collect();
+        }
+    }
+}
+
+/// Waits until `socket` has one of the `events` of `poll(2)`, or an error.
+pub(crate) async fn ready(ring: &Ring, socket: &Rc<OwnedFd>, events: i16) -> io::Result<()> {
+    let entry = opcode::PollAdd::new(Fd(socket.as_raw_fd()), events.cast_unsigned().into()).build();
+    // SAFETY: the clone keeps the descriptor open, and the entry names no memory.
+    let once = unsafe { Once::queue(ring, entry, Rc::clone(socket)) };
+    let _canceller = Canceller(ring, &once.key);
+    once.result().await.map(drop)
+}
+
+/// Writes `buffer` at `offset`, and returns how many bytes were written. Dropping the future does not stop the write.
+///
+/// A worker of the kernel issues the write. Without `IOSQE_ASYNC`, ext4 would update the file's modification time on this thread,
+/// and wait for its journal if the device has stalled.
+pub(crate) async fn write(
+    ring: &Ring,
+    file: Arc<File>,
+    offset: u64,
+    buffer: RealBuffer,
+) -> io::Result<usize> {
+    let bytes = buffer.as_ref();
+    let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
+    let entry = opcode::Write::new(Fd(file.as_raw_fd()), bytes.as_ptr(), length).offset(offset);
+    let entry = entry.build().flags(squeue::Flags::ASYNC);
+    // SAFETY: the buffer's bytes are on the heap, and no clone of the buffer can change them.
+    let once = unsafe { Once::queue(ring, entry, (file, buffer)) };
+    once.result().await
+}

@@ -1,0 +1,294 @@
+//! Submits requests to the kernel, and passes their completions to their owners.
+//!
+//! A request is queued here first, so that all requests of a pass take one system call. The ring keeps each request's owner until
+//! the last completion. The owner has the descriptor and the memory, so a dropped future or stream frees neither too early.
+#![allow(unsafe_code)]
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::fmt::{self, Display};
+use std::io;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use io_uring::types::{SubmitArgs, Timespec};
+use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
+use rustix::io::Errno;
+use slab::Slab;
+
+use super::buffers::Buffers;
+use super::crowd::Crowd;
+use crate::entered::Current;
+
+thread_local! {
+    pub(crate) static RING: Current<Ring> = const { RefCell::new(None) };
+}
+
+const SUBMISSIONS: u32 = 256;
+const COMPLETIONS: u32 = 2048;
+/// The `user_data` of cancellations, whose completions are ignored.
+const CANCELLATION: u64 = u64::MAX;
+/// With `DEFER_TASKRUN`, a system call finishes about this many requests, and leaves the others for the next one.
+const FINISHED_AT_ONCE: usize = 20;
+/// The most system calls that collect completions before the tasks run.
+const COLLECTIONS_MAX: usize = 32;
+/// How long a ring that is dropped waits for its cancelled requests. Only a write to a stalled disk takes longer.
+const DROP_PATIENCE: Duration = Duration::from_millis(100);
+
+/// What a ring uses of the kernel's io_uring. Each level includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Level {
+    /// Linux 5.8: sends go through the ring. A receive is a poll, and then a system call.
+    Basic,
+    /// Linux 5.19: completions do not interrupt the thread (`COOP_TASKRUN`), and a wait needs no request for its timeout.
+    Cooperative,
+    /// Linux 6.1: multishot receives into provided buffers, which run only when the thread asks for them (`DEFER_TASKRUN`).
+    Multishot,
+}
+
+impl Display for Level {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Level::Basic => "batched sends, polled receives",
+            Level::Cooperative => "batched sends, polled receives, COOP_TASKRUN",
+            Level::Multishot => "batched sends, multishot receives, DEFER_TASKRUN",
+        })
+    }
+}
+
+/// The owner of a request's descriptor and memory.
+pub(super) trait Owner {
+    /// Takes a completion of the request. It may queue requests and wake tasks.
+    fn complete(self: Rc<Self>, ring: &Ring, result: Result<usize, Errno>, flags: u32);
+}
+
+/// Names a request until its last completion.
+#[derive(Clone, Copy)]
+pub(super) struct Key(usize);
+
+/// When a queued request is submitted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Urgency {
+    /// After the tasks that are runnable now: somebody waits for its effect.
+    Soon,
+    /// When the executor next looks for completions.
+    Later,
+}
+
+pub(crate) struct Ring {
+    uring: RefCell<IoUring>,
+    level: Level,
+    /// `None` below [`Level::Multishot`].
+    buffers: Option<Buffers>,
+    owners: RefCell<Slab<Rc<dyn Owner>>>,
+    queued: RefCell<VecDeque<squeue::Entry>>,
+    is_urgent: Cell<bool>,
+    /// Whether the executor runs. Otherwise nothing submits the queued requests.
+    pub(super) is_driven: Cell<bool>,
+    pub(super) crowd: Crowd,
+}
+
+impl Ring {
+    /// Makes a ring with the highest level that the kernel has.
+    pub(crate) fn new() -> io::Result<Self> {
+        let best = Self::of(Level::Multishot).or_else(|_| Self::of(Level::Cooperative));
+        best.or_else(|_| Self::of(Level::Basic))
+    }
+
+    pub(crate) fn of(level: Level) -> io::Result<Self> {
+        let mut builder = IoUring::builder();
+        builder.setup_cqsize(COMPLETIONS);
+        match level {
+            Level::Basic => &mut builder,
+            Level::Cooperative => builder.setup_coop_taskrun(),
+            Level::Multishot => builder.setup_single_issuer().setup_defer_taskrun(),
+        };
+        let uring = builder.build(SUBMISSIONS)?;
+        let mut buffers = None;
+        if level == Level::Multishot {
+            // SAFETY: `drop` frees the buffers only if no request is left.
+            buffers = Some(unsafe { Buffers::register(&uring) }?);
+        }
+        Ok(Self {
+            uring: RefCell::new(uring),
+            level,
+            buffers,
+            owners: RefCell::default(),
+            queued: RefCell::default(),
+            is_urgent: Cell::new(false),
+            is_driven: Cell::new(false),
+            crowd: Crowd::new(Instant::now()),
+        })
+    }
+
+    pub(crate) fn level(&self) -> Level {
+        self.level
+    }
+
+    pub(super) fn buffers(&self) -> Option<&Buffers> {
+        self.buffers.as_ref()
+    }
+
+    /// Queues a request.
+    ///
+    /// # Safety
+    /// Until its last completion, `owner` keeps the descriptor of `entry` open, and its memory valid and untouched.
+    pub(super) unsafe fn queue(
+        &self,
+        entry: squeue::Entry,
+        owner: Rc<dyn Owner>,
+        urgency: Urgency,
+    ) -> Key {
+        let key = self.owners.borrow_mut().insert(owner);
+        self.push(entry.user_data(key as u64), urgency);
+        Key(key)
+    }
+
+    /// Asks the kernel to end a request early. The request still completes. The kernel takes requests in their order, so a later
+    /// one that gets the same key is not affected.
+    pub(super) fn cancel(&self, key: Key) {
+        let entry = opcode::AsyncCancel::new(key.0 as u64).build();
+        self.push(entry.user_data(CANCELLATION), Urgency::Soon);
+    }
+
+    fn push(&self, entry: squeue::Entry, urgency: Urgency) {
+        self.queued.borrow_mut().push_back(entry);
+        if urgency == Urgency::Soon {
+            self.is_urgent.set(true);
+        }
+    }
+
+    /// Submits the queued requests if one of them is urgent.
+    pub(super) fn submit_urgent(&self) {
+        if self.is_urgent.get() {
+            self.enter(EnterFlags::empty());
+            self.reap();
+        }
+    }
+
+    /// Submits the queued requests, and handles the completions that are there. Does not wait.
+    pub(super) fn collect(&self) {
+        for _ in 0..COLLECTIONS_MAX {
+            self.enter(EnterFlags::GETEVENTS);
+            if self.reap() < FINISHED_AT_ONCE && !self.is_urgent.get() {
+                return;
+            }
+        }
+    }
+
+    /// Submits the queued requests, sleeps until there are `wanted` completions or for `pause`, and handles the completions.
+    pub(super) fn wait(&self, wanted: usize, pause: Duration) {
+        let timeout = Timespec::from(pause);
+        if self.level == Level::Basic {
+            let owner = Rc::new(Timeout(timeout));
+            let entry = opcode::Timeout::new(&owner.0).count(wanted as u32).build();
+            // SAFETY: the owner has the timeout, and the entry names no descriptor.
+            unsafe { self.queue(entry, owner, Urgency::Later) };
+        }
+        self.fill();
+        let uring = self.uring.borrow();
+        if self.level == Level::Basic {
+            check(uring.submit_and_wait(wanted));
+        } else {
+            // Without the flag, the kernel reports the sleep as a wait for a disk.
+            let mut flags = EnterFlags::empty();
+            flags.set(EnterFlags::NO_IOWAIT, uring.params().is_feature_no_iowait());
+            let arguments = SubmitArgs::new().timespec(&timeout);
+            check(uring.submitter().submit_with_args_and_flags(wanted, &arguments, flags));
+        }
+        drop(uring);
+        if self.reap() >= FINISHED_AT_ONCE {
+            self.collect();
+        }
+    }
+
+    /// Whether requests are left that the kernel has not taken yet.
+    pub(super) fn has_urgent(&self) -> bool {
+        self.is_urgent.get()
+    }
+
+    fn enter(&self, flags: EnterFlags) {
+        let count = self.fill();
+        // SAFETY: `queue` demands that the entries are valid. The call has no further argument.
+        check(unsafe { self.uring.borrow().submitter().enter::<()>(count, 0, flags.bits(), None) });
+    }
+
+    /// Moves the queued requests to the submission queue, which is submitted whenever it is full. Returns its length.
+    fn fill(&self) -> u32 {
+        let mut uring = self.uring.borrow_mut();
+        let mut queued = self.queued.borrow_mut();
+        while let Some(entry) = queued.front() {
+            // SAFETY: `queue` demands that the entry is valid until it completes.
+            if unsafe { uring.submission().push(entry) }.is_ok() {
+                queued.pop_front();
+            } else if check(uring.submit()) == 0 {
+                // The kernel takes nothing until completions are handled.
+                break;
+            }
+        }
+        self.is_urgent.set(!queued.is_empty());
+        uring.submission().len() as u32
+    }
+
+    /// Passes the completions to their owners. Returns their number.
+    fn reap(&self) -> usize {
+        let mut count = 0;
+        loop {
+            let Some(completion) = self.uring.borrow_mut().completion().next() else { break };
+            count += 1;
+            if completion.user_data() == CANCELLATION {
+                continue;
+            }
+            let key = completion.user_data() as usize;
+            let owner = match cqueue::more(completion.flags()) {
+                true => Rc::clone(&self.owners.borrow()[key]),
+                false => self.owners.borrow_mut().remove(key),
+            };
+            let result = usize::try_from(completion.result());
+            let result = result.map_err(|_| Errno::from_raw_os_error(-completion.result()));
+            owner.complete(self, result, completion.flags());
+        }
+        // The kernel stops at a request that it refuses, and leaves the later ones in the submission queue.
+        if !self.uring.borrow_mut().submission().is_empty() {
+            self.is_urgent.set(true);
+        }
+        count
+    }
+}
+
+/// The number of requests that `io_uring_enter` has submitted. After the errors that are expected, a later call submits them.
+fn check(entered: io::Result<usize>) -> usize {
+    match entered.as_ref().map_err(Errno::from_io_error) {
+        Ok(submitted) => *submitted,
+        Err(Some(Errno::TIME | Errno::INTR | Errno::BUSY | Errno::AGAIN | Errno::NOMEM)) => 0,
+        Err(_) => {
+            panic!("invariant: io_uring takes the calls that it took at the start: {entered:?}")
+        }
+    }
+}
+
+/// The end of a wait at [`Level::Basic`].
+struct Timeout(Timespec);
+
+impl Owner for Timeout {
+    fn complete(self: Rc<Self>, _: &Ring, _: Result<usize, Errno>, _: u32) {}
+}
+
+impl Drop for Ring {
+    fn drop(&mut self) {
+        let give_up = Instant::now() + DROP_PATIENCE;
+        while !self.owners.borrow().is_empty() {
+            if Instant::now() >= give_up {
+                // The kernel may still use this memory.
+                std::mem::forget(self.owners.take());
+                std::mem::forget(self.buffers.take());
+                return;
+            }
+            self.owners.borrow().iter().for_each(|(key, _)| self.cancel(Key(key)));
+            self.collect();
+            if !self.owners.borrow().is_empty() {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! The wakers of the tasks on io_uring.
+//!
+//! The driver may sleep only if no task is runnable, which glommio does not report. And glommio delivers a wake-up from another
+//! thread only if it sleeps itself. So each task gets a waker of this module, and glommio's waker never leaves the thread.
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst, fence};
+use std::sync::{Arc, mpsc};
+use std::task::{Context, Poll, Wake, Waker};
+
+use rustix::event::{EventfdFlags, eventfd};
+use slab::Slab;
+
+use crate::entered::{Current, current};
+
+thread_local! {
+    pub(crate) static WAKERS: Current<Wakers> = const { RefCell::new(None) };
+}
+
+/// Takes wake-ups from any thread.
+pub(super) struct Mailbox {
+    /// The slots of the tasks to wake.
+    slots: mpsc::Sender<usize>,
+    is_asleep: AtomicBool,
+    /// Ends the driver's sleep.
+    pub(super) eventfd: OwnedFd,
+}
+
+impl Mailbox {
+    fn post(&self, slot: usize) {
+        // Sending fails only if the executor has ended.
+        self.slots.send(slot).ok();
+        // With the fence in `Wakers::fall_asleep`: either the driver finds the slot, or this thread finds it asleep.
+        fence(SeqCst);
+        if self.is_asleep.load(SeqCst) && self.is_asleep.swap(false, SeqCst) {
+            // A write fails only if the counter is full, which ends the sleep too.
+            rustix::io::write(&self.eventfd, &1_u64.to_le_bytes()).ok();
+        }
+    }
+}
+
+pub(crate) struct Wakers {
+    /// glommio's waker of each task. `None` once the executor ends.
+    tasks: RefCell<Slab<Option<Waker>>>,
+    pub(super) mailbox: Arc<Mailbox>,
+    posted: mpsc::Receiver<usize>,
+    /// Whether a task has become runnable since the driver's last turn.
+    pub(super) has_runnable: Cell<bool>,
+    /// Whether wake-ups take effect. Otherwise they wait in the mailbox, so that glommio's queue runs empty and its `run`
+    /// returns.
+    pub(super) is_running: Cell<bool>,
+}
+
+impl Wakers {
+    pub(super) fn new() -> io::Result<Self> {
+        let (slots, posted) = mpsc::channel();
+        let eventfd = eventfd(0, EventfdFlags::CLOEXEC)?;
+        Ok(Self {
+            tasks: RefCell::default(),
+            mailbox: Arc::new(Mailbox { slots, is_asleep: AtomicBool::new(false), eventfd }),
+            posted,
+            has_runnable: Cell::new(false),
+            is_running: Cell::new(false),
+        })
+    }
+
+    /// Schedules a task. If it has ended, another one may have its slot, and is polled in vain.
+    fn wake(&self, slot: usize) {
+        if let Some(Some(task)) = self.tasks.borrow().get(slot) {
+            task.wake_by_ref();
+            self.has_runnable.set(true);
+        }
+    }
+
+    /// Schedules the tasks that other threads have woken.
+    pub(super) fn deliver(&self) {
+        self.mailbox.is_asleep.store(false, SeqCst);
+        // The bound keeps a thread that wakes without a pause from holding up the tasks.
+        let bound = 2 * self.tasks.borrow().len();
+        self.posted.try_iter().take(bound).for_each(|slot| self.wake(slot));
+    }
+
+    /// Asks other threads to signal the eventfd with their next wake-up. Returns false if a task is runnable already.
+    pub(super) fn fall_asleep(&self) -> bool {
+        self.mailbox.is_asleep.store(true, SeqCst);
+        fence(SeqCst);
+        let Ok(slot) = self.posted.try_recv() else { return !self.has_runnable.get() };
+        self.wake(slot);
+        false
+    }
+
+    /// Drops glommio's wakers. glommio then drops the detached tasks, since nothing can wake them.
+    pub(super) fn clear(&self) {
+        let wakers: Vec<_> = self.tasks.borrow_mut().iter_mut().map(|(_, it)| it.take()).collect();
+        drop(wakers);
+    }
+}
+
+/// Records that glommio has scheduled a task without a wake-up, to drop it.
+pub(crate) fn record_cancellation() {
+    with_wakers(|wakers| wakers.has_runnable.set(true));
+}
+
+/// Calls `use_them` if an executor on io_uring runs on this thread.
+fn with_wakers<T>(use_them: impl FnOnce(&Wakers) -> T) -> Option<T> {
+    // The variable is gone if a destructor of another thread-local variable wakes a task.
+    WAKERS.try_with(|wakers| wakers.borrow().as_deref().map(use_them)).ok().flatten()
+}
+
+struct TaskWaker {
+    mailbox: Arc<Mailbox>,
+    slot: usize,
+}
+
+impl Wake for TaskWaker {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        let is_woken = with_wakers(|wakers| {
+            let is_local = wakers.is_running.get() && Arc::ptr_eq(&wakers.mailbox, &self.mailbox);
+            if is_local {
+                wakers.wake(self.slot);
+            }
+            is_local
+        });
+        if is_woken != Some(true) {
+            self.mailbox.post(self.slot);
+        }
+    }
+}
+
+/// A task's future, which is polled with a waker of this module.
+pub(crate) struct Tracked<'a, T> {
+    future: Pin<Box<dyn Future<Output = T> + 'a>>,
+    wakers: Rc<Wakers>,
+    /// The task's slot and waker, from its first poll on.
+    registered: Option<(usize, Waker)>,
+}
+
+impl<'a, T> Tracked<'a, T> {
+    pub(crate) fn new(future: Pin<Box<dyn Future<Output = T> + 'a>>) -> Self {
+        Self { future, wakers: current(&WAKERS), registered: None }
+    }
+}
+
+impl<T> Future for Tracked<'_, T> {
+    type Output = T;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        let Self { future, wakers, registered } = self.get_mut();
+        let (_, waker) = registered.get_or_insert_with(|| {
+            let slot = wakers.tasks.borrow_mut().insert(Some(context.waker().clone()));
+            let mailbox = Arc::clone(&wakers.mailbox);
+            (slot, Arc::new(TaskWaker { mailbox, slot }).into())
+        });
+        future.as_mut().poll(&mut Context::from_waker(waker))
+    }
+}
+
+impl<T> Drop for Tracked<'_, T> {
+    fn drop(&mut self) {
+        if let Some((slot, _)) = self.registered {
+            let waker = self.wakers.tasks.borrow_mut().remove(slot);
+            drop(waker);
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! An io_uring ring for each thread that writes or reads the engine's files.
+//!
+//! Each call waits for its requests, so none is in flight between calls.
+#![allow(unsafe_code)]
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use io_uring::types::{Fd, FsyncFlags};
+use io_uring::{IoUring, opcode, squeue};
+use memmap2::MmapMut;
+use rustix::io::Errno;
+
+use super::pieces::Failed;
+
+/// The most reads of one call of [`read_all`].
+const READS_MAX: usize = 128;
+const READ_BYTES_MAX: usize = 8192;
+/// The most pieces that are written or flushed while the next one is computed.
+const PIECES_IN_FLIGHT: usize = 2;
+
+static IS_ENABLED: AtomicBool = AtomicBool::new(false);
+
+thread_local! {
+    static RING: RefCell<Option<Ring>> = RefCell::new(Ring::new());
+}
+
+/// Lets threads make rings. Until then, the process makes no system call of io_uring here.
+pub fn enable() {
+    IS_ENABLED.store(true, Relaxed);
+}
+
+/// Whether the calling thread has a ring. The kernel may refuse one for lack of descriptors or locked memory.
+pub fn is_available() -> bool {
+    IS_ENABLED.load(Relaxed) && RING.with_borrow(Option::is_some)
+}
+
+struct Ring {
+    uring: IoUring,
+    /// A place for each read, aligned for `O_DIRECT`.
+    buffer: MmapMut,
+}
+
+impl Ring {
+    fn new() -> Option<Self> {
+        // The flags spare the thread an interrupt for each completion. They need Linux 6.1.
+        let entries = READS_MAX as u32;
+        let deferred =
+            IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(entries);
+        let uring = deferred.or_else(|_| IoUring::new(entries)).ok()?;
+        Some(Self { uring, buffer: MmapMut::map_anon(READS_MAX * READ_BYTES_MAX).ok()? })
+    }
+
+    /// # Safety
+    /// The descriptor and the memory of `entry` stay valid until [`Ring::next`] has returned its completion.
+    unsafe fn push(&mut self, entry: &squeue::Entry) {
+        // SAFETY: the caller keeps the entry valid.
+        let pushed = unsafe { self.uring.submission().push(entry) };
+        pushed.expect("invariant: no call has more requests than the ring has entries");
+    }
+
+    /// Submits the pushed requests, and waits until `wanted` completions are there.
+    fn enter(&mut self, wanted: usize) {
+        while !self.uring.submission().is_empty() || self.uring.completion().len() < wanted {
+            match self.uring.submit_and_wait(wanted).map_err(|error| Errno::from_io_error(&error)) {
+                Ok(_) | Err(Some(Errno::INTR)) => {}
+                Err(Some(Errno::AGAIN | Errno::NOMEM)) => std::thread::yield_now(),
+                // The kernel may still use the memory of submitted requests, so a panic that frees it would be unsound.
+                Err(_) => std::process::abort(),
+            }
+        }
+    }
+
+    /// Waits for a completion. Returns the request's `user_data` and its result.
+    fn next(&mut self) -> (u64, io::Result<usize>) {
+        self.enter(1);
+        let completion = self.uring.completion().next().expect("invariant: `enter` has waited");
+        let result = usize::try_from(completion.result());
+        (
+            completion.user_data(),
+            result.map_err(|_| io::Error::from_raw_os_error(-completion.result())),
+        )
+    }
+}
+
+/// Reads ranges of files that are open with `O_DIRECT`, all at once. `take` gets the bytes of each. It gets `None` for a read
+/// that is absent, is too long or has failed, for those after the first 128, and for all if the thread has no ring.
+pub fn read_all<T>(
+    reads: &[Option<(&File, Range<usize>)>],
+    take: impl FnOnce(&[Option<&[u8]>]) -> T,
+) -> T {
+    if reads.iter().all(Option::is_none) || !is_available() {
+        return take(&vec![None; reads.len()]);
+    }
+    RING.with_borrow_mut(|ring| {
+        let ring = ring.as_mut().expect("invariant: the ring is available");
+        let mut count = 0;
+        let places = ring.buffer.as_mut_ptr();
+        for (number, read) in reads.iter().take(READS_MAX).enumerate() {
+            let Some((file, range)) = read else { continue };
+            if range.len() > READ_BYTES_MAX {
+                continue;
+            }
+            let place = places.wrapping_add(number * READ_BYTES_MAX);
+            let read = opcode::Read::new(Fd(file.as_raw_fd()), place, range.len() as u32);
+            // SAFETY: each read has its own part of the buffer, and all completions are taken below.
+            unsafe { ring.push(&read.offset(range.start as u64).build().user_data(number as u64)) };
+            count += 1;
+        }
+        ring.enter(count);
+        let completions: Vec<_> = (0..count).map(|_| ring.next()).collect();
+        let mut copies = vec![None; reads.len()];
+        for (number, result) in completions {
+            let number = number as usize;
+            let wanted = reads[number].as_ref().map_or(0, |(_, range)| range.len());
+            if result.is_ok_and(|bytes| bytes == wanted) {
+                copies[number] = Some(&ring.buffer[number * READ_BYTES_MAX..][..wanted]);
+            }
+        }
+        take(&copies)
+    })
+}
+
+/// Writes each `(offset, bytes)` to `file`, with an `fdatasync` after every `at_once` bytes. A shorter remainder is not synced.
+/// The thread must have a ring. Workers of the kernel write and flush a piece while the thread computes the next one.
+pub(super) fn write_pieces(
+    file: &File,
+    pieces: impl Iterator<Item = (u64, Vec<u8>)>,
+    at_once: usize,
+) -> Result<(), Failed> {
+    RING.with_borrow_mut(|ring| {
+        let ring = ring.as_mut().expect("invariant: the caller has checked that there is a ring");
+        let mut writer = Writer { ring, file, in_flight: VecDeque::new(), first: 0 };
+        let mut unflushed = 0;
+        for (offset, bytes) in pieces {
+            // Writes may be reordered, so a piece waits for all earlier ones if it overlaps one of them.
+            let range = offset..offset + bytes.len() as u64;
+            let overlaps = writer.in_flight.iter().any(|piece| piece.overlaps(&range));
+            writer.finish(if overlaps { 0 } else { PIECES_IN_FLIGHT - 1 })?;
+            unflushed += bytes.len();
+            let flushes = unflushed >= at_once;
+            if flushes {
+                unflushed = 0;
+            }
+            writer.submit(offset, bytes, flushes);
+        }
+        writer.finish(0)
+    })
+}
+
+/// A piece that is being written.
+struct Piece {
+    offset: u64,
+    bytes: Vec<u8>,
+    flushes: bool,
+    /// The results of its write, and then of its flush.
+    results: Vec<io::Result<usize>>,
+}
+
+impl Piece {
+    fn overlaps(&self, range: &Range<u64>) -> bool {
+        range.start < self.offset + self.bytes.len() as u64 && self.offset < range.end
+    }
+
+    fn is_complete(&self) -> bool {
+        self.results.len() == 1 + usize::from(self.flushes)
+    }
+
+    /// The result of a complete piece. System calls do what the ring has left undone: the rest of a short write, so that its
+    /// cause is reported, and requests for which the kernel could not start a worker.
+    fn result(self, file: &File) -> io::Result<()> {
+        let mut results = self.results.into_iter();
+        let written = unless_cancelled(results.next())?.unwrap_or(0);
+        let is_flushed = unless_cancelled(results.next())?.is_some() && written == self.bytes.len();
+        file.write_all_at(&self.bytes[written..], self.offset + written as u64)?;
+        if self.flushes && !is_flushed {
+            file.sync_data()?;
+        }
+        Ok(())
+    }
+}
+
+/// `None` if there was no request, or if the kernel has cancelled it before it began.
+fn unless_cancelled(result: Option<io::Result<usize>>) -> io::Result<Option<usize>> {
+    match result {
+        Some(Err(error)) if Errno::from_io_error(&error) == Some(Errno::CANCELED) => Ok(None),
+        result => result.transpose(),
+    }
+}
+
+/// Keeps the memory of pieces until the kernel has written them, also when it is dropped after an error.
+struct Writer<'a> {
+    ring: &'a mut Ring,
+    file: &'a File,
+    in_flight: VecDeque<Piece>,
+    /// The number of the first piece in flight. The `user_data` of a request is twice its piece's number, plus 1 for a flush.
+    first: u64,
+}
+
+impl Writer<'_> {
+    fn submit(&mut self, offset: u64, bytes: Vec<u8>, flushes: bool) {
+        let number = self.first + self.in_flight.len() as u64;
+        let file = Fd(self.file.as_raw_fd());
+        let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
+        let write = opcode::Write::new(file, bytes.as_ptr(), length).offset(offset).build();
+        let link = if flushes { squeue::Flags::IO_LINK } else { squeue::Flags::empty() };
+        self.in_flight.push_back(Piece { offset, bytes, flushes, results: Vec::new() });
+        // SAFETY: the piece stays in flight until it is complete, and `self` borrows the file.
+        unsafe { self.ring.push(&write.flags(link).user_data(2 * number)) };
+        if flushes {
+            let flush = opcode::Fsync::new(file).flags(FsyncFlags::DATASYNC).build();
+            // SAFETY: `self` borrows the file until the piece is complete.
+            unsafe { self.ring.push(&flush.user_data(2 * number + 1)) };
+        }
+        self.ring.enter(0);
+    }
+
+    /// Waits for the oldest pieces until at most `left` are in flight.
+    fn finish(&mut self, left: usize) -> Result<(), Failed> {
+        while self.in_flight.len() > left {
+            let Some(piece) = self.in_flight.pop_front_if(|piece| piece.is_complete()) else {
+                self.take_completion();
+                continue;
+            };
+            self.first += 1;
+            let offset = piece.offset;
+            piece.result(self.file).map_err(|error| (offset, error))?;
+        }
+        Ok(())
+    }
+
+    fn take_completion(&mut self) {
+        let (request, result) = self.ring.next();
+        let results = &mut self.in_flight[(request / 2 - self.first) as usize].results;
+        // A flush that a failed write has cancelled may complete before that write.
+        results.insert(results.len().min((request % 2) as usize), result);
+    }
+}
+
+impl Drop for Writer<'_> {
+    fn drop(&mut self) {
+        while !self.in_flight.iter().all(Piece::is_complete) {
+            self.take_completion();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pieces() -> impl Iterator<Item = (u64, Vec<u8>)> {
+        enable();
+        assert!(is_available());
+        (0..10).map(|number| (u64::from(9 - number) * 100, vec![number; 100]))
+    }
+
+    #[test]
+    fn all_pieces_are_written_and_the_later_one_wins() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        write_pieces(file.as_file(), pieces().chain([(50, vec![77; 100])]), 250).unwrap();
+        let mut expected: Vec<u8> = (0..10).rev().flat_map(|number| [number; 100]).collect();
+        expected[50..150].fill(77);
+        assert_eq!(std::fs::read(file.path()).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_failed_write_or_flush_is_reported_and_the_ring_stays_usable() {
+        // The first takes writes, but cannot be flushed.
+        let cases = [("/dev/null", 250, 700, Errno::INVAL), ("/dev/full", 0, 900, Errno::NOSPC)];
+        for (path, at_once, offset, errno) in cases.into_iter().cycle().take(100) {
+            let file = File::options().write(true).open(path).unwrap();
+            let (failed_at, error) = write_pieces(&file, pieces(), at_once).unwrap_err();
+            assert_eq!((failed_at, Errno::from_io_error(&error)), (offset, Some(errno)));
+        }
+    }
+
+    #[test]
+    fn only_whole_reads_are_returned() {
+        let file = tempfile::tempfile().unwrap();
+        write_pieces(&file, pieces(), usize::MAX).unwrap();
+        let read = |range| Some((&file, range));
+        let mut reads = vec![read(100..102), None, read(999..1001), read(0..READ_BYTES_MAX + 1)];
+        reads.resize(READS_MAX + 1, read(999..1000));
+        read_all(&reads, |copies| {
+            assert_eq!(copies[..5], [Some(&[8, 8][..]), None, None, None, Some(&[0])]);
+            assert_eq!(copies[READS_MAX - 1..], [Some(&[0][..]), None]);
+        });
+    }
+}
