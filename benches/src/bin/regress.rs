@@ -68,6 +68,8 @@ const WORKLOADS: [Workload; 6] = [
     Workload::new("get-full", Operation::LinearizableRange, [4, 1000], 25_000),
 ];
 const KEYS: u64 = 20_000;
+/// After so many puts the log uses its segments again. Before, it also fills new ones with zeros, which a lasting load does not.
+const WARM_UP_PUTS: u64 = 500_000;
 /// Slices of each server in a round.
 const SLICES: usize = 6;
 /// The load of a page with plots is so many slices long.
@@ -159,6 +161,10 @@ impl Bench {
     fn start(&self, program: &Program, workload: &Workload) -> io::Result<Cluster> {
         let server = Cluster::start(program, &self.data_root, 1, &[], Security::Plain)?;
         self.generator.fill(&server, workload)?;
+        if workload.operation == Operation::Put && workload.rate == 0 {
+            let warm_up = Workload { extent: Extent::Burst(WARM_UP_PUTS), ..*workload };
+            self.generator.load(&server, &warm_up, &[])?;
+        }
         Ok(server)
     }
 
