@@ -64,14 +64,14 @@ fn compressed(value: &[u8], budget: &mut usize) -> Option<Bytes> {
 /// Appends the compressed value to `out`. False if the value is to stay plain: it is short, or shrinks too little or too much.
 fn compress(value: &[u8], out: &mut Vec<u8>) -> bool {
     let (begin, (part, of)) = (out.len(), KEPT_PARTS);
+    let bytes_max = value.len() / of * part;
     value.len() >= VALUE_BYTES_MIN
-        && !looks_random(value)
-        && compression::compress(value, value.len() / of * part, out)
+        && (!looks_random(value) || compression::has_repetitions(value, bytes_max))
+        && compression::compress(value, bytes_max, out)
         && out.len() - begin > value.len() / SHRINKAGE_MAX
 }
 
-/// Whether the bytes of `value` are spread as evenly as those of encrypted data or of base64. zstd would take longer to find that
-/// out than all the rest of a put.
+/// Whether the bytes of `value` are spread as evenly as those of encrypted data or of base64, so that only repetitions shrink it.
 fn looks_random(value: &[u8]) -> bool {
     let mut counts = [0_usize; 256];
     let mut equal_pairs = 0;

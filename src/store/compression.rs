@@ -17,6 +17,8 @@ use super::dictionary::DICTIONARY;
 /// zstd's fastest level that still entropy-codes literals. Level 3 saves another 3 % of the size, and takes 50 % longer.
 /// `.cargo/config.toml` leaves the algorithms of higher levels out of the build.
 const LEVEL: i32 = 1;
+/// A level that only looks for repetitions, and skips quickly over bytes that have none.
+const TRIAL_LEVEL: i32 = -3;
 
 static ENCODER: LazyLock<EncoderDictionary<'static>> =
     LazyLock::new(|| EncoderDictionary::copy(DICTIONARY, LEVEL));
@@ -25,6 +27,7 @@ static DECODER: LazyLock<DecoderDictionary<'static>> =
 
 thread_local! {
     static COMPRESSOR: RefCell<Option<Compressor<'static>>> = const { RefCell::new(None) };
+    static TRIAL: RefCell<Option<Compressor<'static>>> = const { RefCell::new(None) };
     static DECOMPRESSOR: RefCell<Option<Decompressor<'static>>> = const { RefCell::new(None) };
 }
 
@@ -45,6 +48,18 @@ pub(super) fn compress(value: &[u8], bytes_max: usize, out: &mut Vec<u8>) -> boo
         compressor.compress_to_buffer(value, &mut out[begin..])
     });
     out.truncate(begin + written.as_ref().copied().unwrap_or(0));
+    written.is_ok()
+}
+
+/// Whether its repetitions alone shrink `value` to `bytes_max`. For random bytes, this is much quicker than [`compress`].
+pub(super) fn has_repetitions(value: &[u8], bytes_max: usize) -> bool {
+    let written = TRIAL.with_borrow_mut(|compressor| {
+        let compressor = match compressor {
+            Some(compressor) => compressor,
+            none => none.insert(Compressor::new(TRIAL_LEVEL)?),
+        };
+        compressor.compress_to_buffer(value, &mut Vec::with_capacity(bytes_max))
+    });
     written.is_ok()
 }
 

@@ -41,6 +41,8 @@ fn only_long_and_regular_values_are_compressed() {
     assert!(!saves((0..9000).map(|_| random.u8(..)).collect()), "random bytes");
     assert!(!saves((0..9000).map(|_| random.alphanumeric() as u8).collect()), "like base64");
     assert!(saves((0..9000).map(|_| random.digit(16) as u8).collect()), "hexadecimal");
+    let certificate: Vec<u8> = (0..3000).map(|_| random.alphanumeric() as u8).collect();
+    assert!(saves(certificate.repeat(3).into()), "random text that is repeated");
     let with_secret = text(7000).into_iter().chain((0..2000).map(|_| random.u8(..)));
     assert!(saves(with_secret.collect()), "an object with a random part");
     assert!(!saves(vec![0; 9000].into()), "a reader would need far more memory than the store");
