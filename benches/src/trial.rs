@@ -34,7 +34,7 @@ pub struct Trial {
     pub server_cpu_us_per_request: f64,
     /// The same CPU time, in percent of one core.
     pub server_cpu_percent: f64,
-    /// What a member writes to its disk, on average.
+    /// The bytes that the members have written to their disks, divided by members and requests.
     pub written_bytes_per_request: f64,
     pub load_cpu_us_per_request: f64,
     pub peak_resident_mib: f64,

@@ -96,7 +96,7 @@ pub struct Choice {
     pub io: Io,
     /// Why this process cannot use io_uring. `None` if it uses io_uring, or has not tried to.
     obstacle: Option<NoRing>,
-    /// What the rings use of io_uring. `None` on epoll.
+    /// The features of io_uring that the rings use. `None` on epoll.
     level: Option<Level>,
 }
 

@@ -249,7 +249,8 @@ fn offered(cli: &Cli, members: u32) -> Vec<Workload> {
 /// The program that is compared with all others comes last.
 fn programs(cli: &Cli) -> io::Result<Vec<Program>> {
     let has_own_flags = cli.peer.iter().find(|peer| peer.has_own_flags());
-    if let Some(Program { name, .. }) = has_own_flags.filter(|_| cli.members != [1] || cli.tls) {
+    let needs_etcds_flags = cli.members != [1] || cli.tls;
+    if needs_etcds_flags && let Some(Program { name, .. }) = has_own_flags {
         let text = format!("--peer {name} uses $PORT, so it needs --members 1, and no --tls");
         return Err(io::Error::other(text));
     }

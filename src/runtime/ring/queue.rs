@@ -35,7 +35,7 @@ const COLLECTIONS_MAX: usize = 32;
 /// How long a ring that is dropped waits for its cancelled requests. Only a write to a stalled disk takes longer.
 const DROP_PATIENCE: Duration = Duration::from_millis(100);
 
-/// What a ring uses of the kernel's io_uring. Each level includes those before it.
+/// The features of io_uring that a ring uses. A higher level needs a newer kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {
     /// Linux 5.8: sends go through the ring. A receive is a poll, and then a system call.
