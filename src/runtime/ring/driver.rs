@@ -28,7 +28,7 @@ use crate::timer::Timers;
 
 /// While tasks stay runnable, the driver looks for completions and expired timers at this interval.
 const BUSY_INTERVAL: Duration = Duration::from_millis(5);
-/// The longest sleep, for an executor without timers.
+/// The longest sleep. A client can set a deadline that would overflow the kernel's clock.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
 /// glommio's preemption timer must not expire: if it does before the first task has run, glommio sleeps with runnable tasks.
 const NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
@@ -121,7 +121,7 @@ impl Driver {
         self.doorbell.read(&self.ring);
         match self.ring.crowd.begin_sleep(now) {
             Some(delay) => self.ring.wait(GATHERED_MAX, pause.min(delay)),
-            None => self.ring.wait(1, pause),
+            None => self.ring.wait(1, pause.min(SLEEP_MAX)),
         }
     }
 }
