@@ -80,7 +80,8 @@ impl Output {
         }
         // Fill the buffer only slightly beyond `unit` bytes: whole units are returned, and the excess must be copied.
         let missing = unit - self.body.len() + unit.min(STEP_BYTES) / 16;
-        self.body.reserve(missing + 2 * PAGE_BYTES);
+        // A step ends with a whole record. If that does not fit, the buffer is moved.
+        self.body.reserve(missing + 2 * PAGE_BYTES + unit / 8);
         let bytes = missing.min(STEP_BYTES);
         give_way();
         self.is_complete = match &mut self.source {

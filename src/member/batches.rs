@@ -46,6 +46,8 @@ pub struct Batches<W, R> {
     /// Number of the shard's writes without an outcome, sent or not.
     writes: usize,
     bytes: usize,
+    /// Size of the last batch that was sent. The next one begins with as much space, so that it is seldom moved.
+    last_batch_bytes: usize,
     /// Linearizable reads that are not sent yet. Reads that are sent together share a read index.
     open_reads: Vec<R>,
     sent_reads: Slab<(Instant, Vec<R>)>,
@@ -53,8 +55,15 @@ pub struct Batches<W, R> {
 
 impl<W, R> Default for Batches<W, R> {
     fn default() -> Self {
-        let (open, sent, sent_reads) = (VecDeque::new(), Slab::new(), Slab::new());
-        Self { open, sent, writes: 0, bytes: 0, open_reads: Vec::new(), sent_reads }
+        Self {
+            open: VecDeque::new(),
+            sent: Slab::new(),
+            writes: 0,
+            bytes: 0,
+            last_batch_bytes: 0,
+            open_reads: Vec::new(),
+            sent_reads: Slab::new(),
+        }
     }
 }
 
@@ -88,7 +97,7 @@ impl<W, R> Batches<W, R> {
         append: impl FnOnce(&mut BatchBuilder),
     ) {
         if self.open.back().is_none_or(|open| open.is_full_for(bytes)) {
-            let batch = BatchBuilder::default();
+            let batch = BatchBuilder::with_capacity(std::mem::take(&mut self.last_batch_bytes));
             self.bytes += batch.byte_len();
             self.open.push_back(Open { since: now(), batch, waiters: Vec::new() });
         }
@@ -123,6 +132,7 @@ impl<W, R> Batches<W, R> {
         }
         let may_send = self.sent.len() < BATCHES_SENT_MAX;
         let Open { since, batch, waiters } = self.open.pop_front_if(|_| may_send)?;
+        self.last_batch_bytes = batch.byte_len();
         let key = self.sent.insert(Sent { at: now, bytes: batch.byte_len(), waiters });
         Some(ShardRequest::Propose { key, since, batch })
     }

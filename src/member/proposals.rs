@@ -88,6 +88,9 @@ impl Proposals {
     fn join(&mut self, bounds: Bounds) -> Option<Queued> {
         let mut joined = self.queue.pop_front()?;
         self.uncount(&joined.batch);
+        if joined.batch.byte_len() + self.bytes <= bounds.entry_bytes {
+            joined.batch.reserve(self.bytes);
+        }
         while let Some(next) = self.queue.pop_front_if(|next| {
             joined.batch.byte_len() + next.batch.byte_len() <= bounds.entry_bytes
                 && joined.batch.len() + next.batch.len() <= bounds.entry_requests

@@ -15,7 +15,7 @@ use super::address::Address;
 use super::connection::{Broken, Reader, Writer, connect, halves};
 use super::error::{Refusal, RefusalReason, RequestError};
 use super::frame::{self, Hello, Kind, Numbered, Purpose};
-use super::queue::MessageQueue;
+use super::queue::{self, MessageQueue};
 use super::remote::Remote;
 use super::shared::Shared;
 
@@ -318,6 +318,7 @@ impl Remote {
                 && let Some(message) = queue.pop()
             {
                 queue.is_writing.set(true);
+                out.reserve(queue::size(&message));
                 frame::put(&mut out, Kind::Message, |out| {
                     message
                         .write_to_vec(out)

@@ -56,7 +56,7 @@ impl MessageQueue {
 }
 
 /// Approximate bytes of a raft message in a frame.
-fn size(message: &Message) -> usize {
+pub(super) fn size(message: &Message) -> usize {
     let data = |entry: &Entry| entry.data.len() + entry.context.len() + 32;
     64 + message.context.len() + message.entries.iter().map(data).sum::<usize>()
 }

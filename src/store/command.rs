@@ -452,6 +452,11 @@ impl BatchBuilder {
         self.bytes.put_u32_le(length);
     }
 
+    /// Makes space for `bytes` more bytes of requests.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.bytes.reserve(bytes);
+    }
+
     /// Appends all requests of another batch.
     pub fn join(&mut self, other: &Self) {
         let mut body = other.bytes.as_ref();

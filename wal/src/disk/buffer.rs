@@ -11,7 +11,7 @@ use super::probe::MEMORY_ALIGNMENT;
 
 /// A disk keeps so many buffers of up to this size for later writes. New memory must be cleared, and is not in the CPU's cache.
 const KEPT_BUFFERS_MAX: usize = 8;
-const KEPT_BYTES_MAX: usize = (512 << 10) + MEMORY_ALIGNMENT;
+const KEPT_BYTES_MAX: usize = (1 << 20) + MEMORY_ALIGNMENT;
 
 /// Makes the buffers of a disk. The memory of a dropped buffer comes back, from any thread.
 pub(super) struct Buffers {
