@@ -4,6 +4,8 @@
 //! for: the client has its response from the leader. So such a message is held back, and dropped if entries for the same
 //! member leave within [`NOTICE_DELAY`]. It is not held back if somebody waits for it: a follower that forwarded an
 //! entry or requested a read index, a change of the members, or a transfer of leadership.
+//!
+//! Under a light load no entry follows, and the delay would only cost a wake-up. Then a notice leaves at the end of its pass.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -22,6 +24,8 @@ pub(super) struct CommitNotices {
     held: BTreeMap<u64, Message>,
     /// Since when the oldest held commit notice waits to be sent.
     since: Option<Instant>,
+    /// When notices were last released because no entry had followed. `None` once an entry has come within [`NOTICE_DELAY`].
+    unfollowed: Option<Instant>,
     /// Index of the newest entry that a follower forwarded. Commit notices go out without delay until one has covered this index.
     forwarded: Index,
     /// The highest commit index that was sent to any follower.
@@ -44,9 +48,12 @@ impl CommitNotices {
                     // Drop the follower's held commit notice: an append with entries carries the commit index itself.
                     self.held.remove(&message.to);
                     self.sent = self.sent.max(Index(message.commit));
+                    self.unfollowed.take_if(|since| now < *since + NOTICE_DELAY);
                 }
                 MessageType::MsgAppend if self.sent >= self.forwarded => {
-                    self.since.get_or_insert(now);
+                    if self.held.is_empty() {
+                        self.since = Some(now);
+                    }
                     self.held.insert(message.to, message);
                     continue;
                 }
@@ -63,16 +70,20 @@ impl CommitNotices {
 
     /// When the held commit notices must be sent. `None` if none is held.
     pub(super) fn release_at(&self) -> Option<Instant> {
-        let since = self.since.filter(|_| !self.held.is_empty());
-        since.map(|since| since + NOTICE_DELAY)
+        if self.held.is_empty() {
+            return None;
+        }
+        let delay = if self.unfollowed.is_some() { Duration::ZERO } else { NOTICE_DELAY };
+        Some(self.since? + delay)
     }
 
     /// Takes the held commit notices for sending, if their delay has passed.
     pub(super) fn release(&mut self, now: Instant) -> Vec<Message> {
-        match self.since {
-            Some(since) if now.duration_since(since) >= NOTICE_DELAY => self.release_all(),
-            _ => Vec::new(),
+        if self.release_at().is_none_or(|at| now < at) {
+            return Vec::new();
         }
+        self.unfollowed = Some(now);
+        self.release_all()
     }
 
     pub(super) fn release_all(&mut self) -> Vec<Message> {
@@ -111,6 +122,25 @@ mod tests {
         let later = notices.release_at().unwrap();
         assert_eq!(sent(&notices.release(later)), [(3, 6)]);
         assert_eq!((notices.release_at(), notices.release(later + NOTICE_DELAY)), (None, vec![]));
+    }
+
+    #[test]
+    fn notices_wait_only_while_entries_follow_them() {
+        let mut notices = CommitNotices::default();
+        let mut now = Instant::now();
+        // Sends a notice, and an entry after `pause`. Returns how long the notice was to wait.
+        let mut delay_before = |pause: Duration| {
+            notices.hold_back(vec![message(MessageType::MsgAppend, 2, 5, 0)], now);
+            let at = notices.release_at().unwrap();
+            let delay = at - now;
+            now += pause;
+            notices.release(at.min(now));
+            notices.hold_back(vec![message(MessageType::MsgAppend, 2, 5, 1)], now);
+            delay
+        };
+        let pauses = [5 * NOTICE_DELAY, 5 * NOTICE_DELAY, NOTICE_DELAY / 2, NOTICE_DELAY / 2];
+        let expected = [NOTICE_DELAY, Duration::ZERO, Duration::ZERO, NOTICE_DELAY];
+        assert_eq!(pauses.map(&mut delay_before), expected);
     }
 
     #[test]

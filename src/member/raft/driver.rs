@@ -14,6 +14,7 @@ mod snapshots;
 mod speeds;
 mod stall;
 mod state;
+mod unanswered;
 pub(super) mod writes;
 
 use std::sync::Arc;
@@ -223,7 +224,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if self.node.raw.raft.prs().conf().voters().contains(message.from) {
             self.removal.record_commit(message.commit);
         }
-        let stepped = self.node.raw.step(message);
+        let stepped = unanswered::step(&mut self.node, message);
         self.mark_term();
         self.update_election_timeout();
         match stepped {
@@ -300,7 +301,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     fn handle_ready(&mut self, output: &mut Output<P, R>) -> Result<(), Fatal> {
         self.node.drop_former_snapshots();
         let mut ready = self.node.raw.ready();
-        let messages = ready.take_messages();
+        let mut messages = ready.take_messages();
+        unanswered::mark(&self.node, &mut messages);
         let (snapshot, applied) = (ready.snapshot().get_metadata().index, self.applied());
         assert!(
             snapshot == 0 || snapshot == applied.0,

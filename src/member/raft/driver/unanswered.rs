@@ -1,0 +1,46 @@
+//! Appends that a follower does not acknowledge.
+//!
+//! raft-rs sends an append without entries whenever the commit index advances, and the follower acknowledges it. That response
+//! tells the leader nothing, and under a light load takes a wake-up. So the leader marks such an append in its `context`, and the
+//! follower responds only if it rejects it. Earlier releases ignore the mark.
+//!
+//! An append needs its response if the follower has not acknowledged all entries before it: it may probe that log, or ask again
+//! for a lost acknowledgement.
+
+use bytes::Bytes;
+use raft::ProgressState;
+use raft::eraftpb::{Message, MessageType};
+
+use super::node::Node;
+
+const MARK: &[u8] = &[1];
+
+/// Marks the appends among `messages` that need no response. A leader that may be removed marks none: it stays until the
+/// responses show who knows of its removal.
+pub(super) fn mark(node: &Node, messages: &mut [Message]) {
+    if !node.leads() || node.has_pending_change() {
+        return;
+    }
+    for message in messages {
+        if message.get_msg_type() != MessageType::MsgAppend || !message.entries.is_empty() {
+            continue;
+        }
+        let Some(progress) = node.raw.raft.prs().get(message.to) else { continue };
+        if progress.state == ProgressState::Replicate && progress.matched >= message.index {
+            message.context = Bytes::from_static(MARK);
+        }
+    }
+}
+
+/// Passes `message` to raft-rs, and drops the acknowledgement if its sender wants none.
+pub(super) fn step(node: &mut Node, message: Message) -> raft::Result<()> {
+    let is_marked = message.get_msg_type() == MessageType::MsgAppend && message.context == MARK;
+    let is_current = message.term == node.raw.raft.term;
+    let before = node.raw.raft.msgs.len();
+    node.raw.step(message)?;
+    let responses = &mut node.raw.raft.msgs;
+    if is_marked && is_current && responses.len() == before + 1 {
+        responses.pop_if(|it| it.get_msg_type() == MessageType::MsgAppendResponse && !it.reject);
+    }
+    Ok(())
+}
