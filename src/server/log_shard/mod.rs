@@ -28,27 +28,10 @@ use super::tasks::publish::is_published;
 use super::tasks::root_password;
 use crate::system::stop::Stop;
 
-/// The earliest time at which the log shard's loop is scheduled to wake, if there is one.
-#[derive(Default)]
-struct Timer(Cell<Option<Instant>>);
-
-impl Timer {
-    /// Wakes the log shard's loop at `at`, unless it is scheduled to wake earlier.
-    fn set(self: &Rc<Self>, inbox: &Rc<Inbox>, at: Instant) {
-        if self.0.get().is_some_and(|earlier| earlier <= at) {
-            return;
-        }
-        self.0.set(Some(at));
-        let (timer, inbox) = (Rc::clone(self), Rc::clone(inbox));
-        runtime::spawn_local(async move {
-            runtime::sleep(at.saturating_duration_since(Instant::now())).await;
-            if timer.0.get() == Some(at) {
-                timer.0.set(None);
-            }
-            inbox.wake();
-        })
-        .detach();
-    }
+/// Waits for an event, but not beyond `deadline`.
+async fn wait(inbox: &Inbox, deadline: Option<Instant>) {
+    let Some(deadline) = deadline else { return inbox.wait().await };
+    runtime::within(deadline.saturating_duration_since(Instant::now()), inbox.wait()).await;
 }
 
 /// Starts raft's clock: a task that counts a tick and wakes the log shard's loop in each `interval`. Returns the counter.
@@ -119,14 +102,15 @@ pub async fn run(
     on_stop: impl FnOnce(),
 ) -> Result<End, Failure> {
     let inbox = Rc::clone(&member.world().inbox);
-    let (ticks, timer) = (start_clock(&inbox, tick), Rc::new(Timer::default()));
+    let ticks = start_clock(&inbox, tick);
+    let mut deadline = None;
     let mut heartbeat = Heartbeat::new(tick);
     let mut events = VecDeque::new();
     let mut on_ready = Some(on_ready);
     let mut on_stop = Some(on_stop);
     inbox.wake();
     loop {
-        inbox.wait().await;
+        wait(&inbox, deadline).await;
         // Let the runnable tasks go first, so that their requests are handled in this pass.
         futures_lite::future::yield_now().await;
         inbox.swap(&mut events);
@@ -145,9 +129,7 @@ pub async fn run(
         if next.is_now {
             inbox.wake_after_arrivals();
         }
-        if let Some(at) = next.at {
-            timer.set(&inbox, at);
-        }
+        deadline = next.at;
         // Begin to accept clients once the member is ready, unless it has begun to stop.
         if on_stop.is_some()
             && let Some(on_ready) = on_ready.take_if(|_| is_checked.get() && is_ready(&member))
