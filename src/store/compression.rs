@@ -14,10 +14,10 @@ use zstd::zstd_safe::{CParameter, find_frame_compressed_size, get_frame_content_
 
 use super::dictionary::DICTIONARY;
 
-/// zstd's fastest level that still entropy-codes literals. Level 3 saves another 3 % of the size, and takes 50 % longer.
-/// `.cargo/config.toml` leaves the algorithms of higher levels out of the build.
-const LEVEL: i32 = 1;
-/// A level that only looks for repetitions, and skips quickly over bytes that have none.
+/// zstd's best level that leaves literals as they are. Level 1 saves another seventh of the size, but its values take twice as
+/// long to read. `.cargo/config.toml` leaves the algorithms of higher levels out of the build.
+const LEVEL: i32 = -1;
+/// A level that skips quickly over bytes without repetitions.
 const TRIAL_LEVEL: i32 = -3;
 
 static ENCODER: LazyLock<EncoderDictionary<'static>> =
@@ -51,7 +51,7 @@ pub(super) fn compress(value: &[u8], bytes_max: usize, out: &mut Vec<u8>) -> boo
     written.is_ok()
 }
 
-/// Whether its repetitions alone shrink `value` to `bytes_max`. For random bytes, this is much quicker than [`compress`].
+/// Whether `value` shrinks to `bytes_max` without the dictionary. For random bytes, this is much quicker than [`compress`].
 pub(super) fn has_repetitions(value: &[u8], bytes_max: usize) -> bool {
     let written = TRIAL.with_borrow_mut(|compressor| {
         let compressor = match compressor {
