@@ -2,6 +2,8 @@
 
 #![deny(clippy::indexing_slicing)]
 
+use std::cell::Cell;
+
 use urd_proto::http2::frame::{ErrorCode, HEAD_BYTES, Head, PAYLOAD_BYTES_MAX, flag};
 use urd_proto::http2::hpack::{Decoder, Fields, TABLE_BYTES_DEFAULT};
 
@@ -16,12 +18,16 @@ pub(super) const KEPT_BYTES: usize = 1024;
 /// The buffer of a decoded header list is freed above this size. A short HPACK block can decode to megabytes.
 const KEPT_LIST_BYTES: usize = 16 * 1024;
 
+thread_local! {
+    /// The memory of the last header list. The connections of a thread share it, so that it stays in the CPU's cache.
+    pub(super) static SPARE_FIELDS: Cell<Option<Fields>> = const { Cell::new(None) };
+}
+
 #[derive(Debug)]
 pub(super) struct Incoming {
     frame: Vec<u8>,
     block: Option<Box<Block>>,
     decoder: Decoder,
-    pub(super) fields: Fields,
     /// The client's first SETTINGS frame has arrived.
     pub(super) has_settings: bool,
 }
@@ -41,7 +47,6 @@ impl Incoming {
             frame: Vec::new(),
             block: None,
             decoder: Decoder::new(TABLE_BYTES_DEFAULT),
-            fields: Fields::new(HEADER_LIST_BYTES as usize),
             has_settings: false,
         }
     }
@@ -114,17 +119,21 @@ impl Incoming {
         Ok(None)
     }
 
-    /// Decodes a complete header block to [`Incoming::fields`].
-    pub(super) fn decode(&mut self, block: &[u8]) -> Result<(), Failure> {
-        let decoded = self.decoder.decode(block, &mut self.fields);
-        decoded.map_err(|_| Failure::Protocol(ErrorCode::COMPRESSION_ERROR, "header block"))
-    }
-
-    /// Frees the memory of a long header list.
-    pub(super) fn trim_fields(&mut self) {
-        if self.fields.list_bytes() > KEPT_LIST_BYTES {
-            self.fields = Fields::new(HEADER_LIST_BYTES as usize);
+    /// Decodes a complete header block. Give the result back to [`reuse_fields`].
+    pub(super) fn decode(&mut self, block: &[u8]) -> Result<Fields, Failure> {
+        let spare = SPARE_FIELDS.take();
+        let mut fields = spare.unwrap_or_else(|| Fields::new(HEADER_LIST_BYTES as usize));
+        match self.decoder.decode(block, &mut fields) {
+            Ok(()) => Ok(fields),
+            Err(_) => Err(Failure::Protocol(ErrorCode::COMPRESSION_ERROR, "header block")),
         }
+    }
+}
+
+/// Keeps the memory of a header list for the next one, unless the list is long.
+pub(super) fn reuse_fields(fields: Fields) {
+    if fields.list_bytes() <= KEPT_LIST_BYTES {
+        SPARE_FIELDS.set(Some(fields));
     }
 }
 

@@ -26,11 +26,12 @@ use urd_proto::http2::frame::{
     ErrorCode, HEAD_BYTES, Head as FrameHead, STREAM_ID_MAX, WINDOW_DEFAULT, WINDOW_MAX, flag,
     kind, setting,
 };
+use urd_proto::http2::hpack::Fields;
 
 use super::failure::{Failure, frame_size, protocol};
 use super::guard::Guard;
 use super::head::{self, Head, Target};
-use super::incoming::{Incoming, check_length};
+use super::incoming::{Incoming, check_length, reuse_fields};
 use super::sender::Sender;
 use super::stream::{CallState, IncomingRequest, Response, Stream, Window};
 use crate::fair::Level;
@@ -309,13 +310,13 @@ impl Session {
         ends: bool,
         block: &[u8],
     ) -> Result<Option<Event>, Failure> {
-        self.incoming.decode(block)?;
+        let fields = self.incoming.decode(block)?;
         let event = if stream > self.stream_last {
             self.stream_last = stream;
-            self.open(stream, ends)
+            self.open(stream, ends, &fields)
         } else if let Some(&key) = self.open.get(&stream) {
             let ended = self.streams.get(key).is_some_and(|stream| stream.request.ended);
-            if ended || !ends || head::check_trailers(&self.incoming.fields).is_err() {
+            if ended || !ends || head::check_trailers(&fields).is_err() {
                 self.reset(key, ErrorCode::PROTOCOL_ERROR)
             } else {
                 self.end_request(key)
@@ -323,11 +324,11 @@ impl Session {
         } else {
             None
         };
-        self.incoming.trim_fields();
+        reuse_fields(fields);
         Ok(event)
     }
 
-    fn open(&mut self, id: u32, ends: bool) -> Option<Event> {
+    fn open(&mut self, id: u32, ends: bool, fields: &Fields) -> Option<Event> {
         if self.shutdown == Shutdown::Final {
             return None;
         }
@@ -336,7 +337,7 @@ impl Session {
             self.sender.reset(id, ErrorCode::REFUSED_STREAM);
             return None;
         }
-        if self.incoming.fields.overflowed() {
+        if fields.overflowed() {
             let http = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
             self.sender.http_head(id, http, &HeaderMap::new(), true);
             if !ends {
@@ -344,7 +345,7 @@ impl Session {
             }
             return None;
         }
-        let head = match head::read(&self.incoming.fields) {
+        let head = match head::read(fields) {
             Ok(head) if !(ends && head.content_length.is_some_and(|length| length > 0)) => head,
             _ => {
                 self.sender.reset(id, ErrorCode::PROTOCOL_ERROR);

@@ -440,7 +440,7 @@ fn the_memory_of_a_long_header_list_is_not_kept() {
         let head = frame(kind::HEADERS, CALL | flag::END_STREAM, stream, &block);
         assert_eq!(feed(&mut session, &head).unwrap().len(), 1);
     }
-    assert_eq!(session.incoming.fields.list_bytes(), 0);
+    assert!(super::super::incoming::SPARE_FIELDS.take().is_none());
 }
 
 #[test]
