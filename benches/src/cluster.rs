@@ -174,6 +174,10 @@ impl Cluster {
         &self.program
     }
 
+    pub fn data_dir(&self, nth: usize) -> &Path {
+        &self.members[nth].data
+    }
+
     /// The members' URLs for clients.
     pub fn endpoints(&self) -> Vec<String> {
         self.members.iter().map(Member::client_url).collect()

@@ -1,21 +1,25 @@
-//! What `compare`, `failover`, `regress` and `sustain` share. They measure whole servers: etcd, Urd and earlier versions of Urd.
+//! What `compare`, `failover`, `figures`, `regress` and `sustain` share. They measure whole servers: etcd, Urd and earlier versions of Urd.
 //!
 //! | module | contents |
 //! |---|---|
 //! | [`cargo`] | finds or builds the programs |
 //! | [`cluster`] | a server or cluster with fresh data |
 //! | [`workload`], [`trial`] | one load of `benchmark` on one fresh cluster |
+//! | [`loads`], [`comparison`] | the loads that etcd gets too, and their rounds |
 //! | [`prober`] | continuous puts and gets, for `failover` |
 //! | [`statistics`], [`judge`], [`rounds`] | figures and verdicts of many trials |
-//! | [`floor`] | the latency of bare members |
-//! | [`table`] | output |
+//! | [`floor`] | the latency and the CPU of bare members |
+//! | [`table`], [`page`] | output, and its place in a page of the manual |
 //! | [`micro`] | runs the micro benches in `micro/`, which measure single modules |
 
 pub mod cargo;
 pub mod cluster;
+pub mod comparison;
 pub mod floor;
 pub mod judge;
+pub mod loads;
 pub mod micro;
+pub mod page;
 pub mod prober;
 pub mod rounds;
 pub mod statistics;

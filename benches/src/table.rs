@@ -2,15 +2,21 @@
 
 use std::fmt::{self, Display, Formatter};
 
-/// The first column is text, the others are figures.
+/// The first columns are text, the others are figures.
 #[derive(Clone, Debug)]
 pub struct Table {
     rows: Vec<Vec<String>>,
+    text_columns: usize,
 }
 
 impl Table {
     pub fn new(heading: impl IntoIterator<Item = impl Into<String>>) -> Table {
-        Table { rows: vec![heading.into_iter().map(Into::into).collect()] }
+        Table { rows: vec![heading.into_iter().map(Into::into).collect()], text_columns: 1 }
+    }
+
+    #[must_use]
+    pub fn with_text_columns(self, text_columns: usize) -> Table {
+        Table { text_columns, ..self }
     }
 
     pub fn row(&mut self, cells: impl Into<Vec<String>>) {
@@ -30,16 +36,16 @@ impl Display for Table {
         for (nth, row) in self.rows.iter().enumerate() {
             write!(f, "|")?;
             for (column, (cell, &width)) in row.iter().zip(&widths).enumerate() {
-                match column {
-                    0 => write!(f, " {cell:width$} |")?,
-                    _ => write!(f, " {cell:>width$} |")?,
+                match column < self.text_columns {
+                    true => write!(f, " {cell:width$} |")?,
+                    false => write!(f, " {cell:>width$} |")?,
                 }
             }
             writeln!(f)?;
             if nth == 0 {
                 write!(f, "|")?;
                 for (column, width) in widths.iter().enumerate() {
-                    let colon = if column == 0 { "-" } else { ":" };
+                    let colon = if column < self.text_columns { "-" } else { ":" };
                     write!(f, "{}{colon}|", "-".repeat(width + 1))?;
                 }
                 writeln!(f)?;
@@ -58,9 +64,31 @@ pub fn figure(value: f64) -> String {
     }
 }
 
+/// A figure for the manual: at most three significant digits, and commas between thousands.
+pub fn rounded(value: f64) -> String {
+    if value < 1000.0 || !value.is_finite() {
+        return figure(value);
+    }
+    let unit = 10_f64.powi(value.log10() as i32 - 2);
+    let mut text = format!("{:.0}", (value / unit).round() * unit);
+    for at in (1..=text.len() - 3).rev().step_by(3) {
+        text.insert(at, ',');
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn large_figures_have_three_digits_and_commas() {
+        let values = [0.171, 999.0, 1234.5, 104_499.0, 999_900.0, 12_345_678.0];
+        assert_eq!(
+            values.map(rounded),
+            ["0.17", "999", "1,230", "104,000", "1,000,000", "12,300,000"]
+        );
+    }
 
     #[test]
     fn columns_align() {

@@ -77,7 +77,7 @@ impl Flags {
 }
 
 /// The program `benchmark`.
-pub struct Generator(PathBuf);
+pub struct Generator(pub PathBuf);
 
 impl Generator {
     /// Starts a cluster of `program` with fresh data under `root`, fills it, loads it, and stops it. CPU and memory are the

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 /// Keys have 8 bytes, and values 256 unless a load says otherwise.
 const KEY_BYTES: usize = 8;
-const VALUE_BYTES: u64 = 256;
+pub const VALUE_BYTES: u64 = 256;
 /// Bounds of a transaction of the load that creates the keys.
 const FILL_PUTS: u64 = 100;
 const FILL_BYTES: u64 = 1 << 20;
 /// A lasting load of puts compacts so many times.
 const COMPACTIONS: u32 = 4;
+const FLOOR_CLIENTS_MAX: u32 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
@@ -92,6 +93,19 @@ impl Workload {
         self.clients == 1 && self.rate == 0
     }
 
+    /// Whether [bare members](crate::floor) can run it: puts with few enough clients to give each a connection.
+    pub fn has_floor(&self) -> bool {
+        self.operation == Operation::Put && self.clients <= FLOOR_CLIENTS_MAX
+    }
+
+    /// `None` for a burst, which has no compactions.
+    pub fn compaction_interval(&self) -> Option<Duration> {
+        match self.extent {
+            Extent::Burst(_) => None,
+            Extent::Lasting(time) => Some(time / COMPACTIONS),
+        }
+    }
+
     /// The same load on the leader only.
     pub const fn to_leader(self) -> Workload {
         Workload { target: Target::Leader, ..self }
@@ -113,9 +127,9 @@ impl Workload {
     pub fn arguments(&self) -> Vec<String> {
         let keys = format!("--key-size={KEY_BYTES} --key-space-size={}", self.keys);
         let values = format!("--val-size={}", self.value_bytes);
-        let compactions = |flag| match self.extent {
-            Extent::Burst(_) => String::new(),
-            Extent::Lasting(time) => format!("--{flag}={}ms", (time / COMPACTIONS).as_millis()),
+        let compactions = |flag| match self.compaction_interval() {
+            None => String::new(),
+            Some(interval) => format!("--{flag}={}ms", interval.as_millis()),
         };
         let command = match self.operation {
             Operation::Connect => "connect".into(),

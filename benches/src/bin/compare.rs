@@ -18,19 +18,17 @@ use clap::{Parser, ValueEnum};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 use urd_benches::cargo;
 use urd_benches::cluster::{Program, Security};
-use urd_benches::floor;
+use urd_benches::comparison::{Comparison, Trials, sample};
+use urd_benches::loads;
 use urd_benches::statistics::Sample;
 use urd_benches::table::{Table, figure};
-use urd_benches::trial::{Flags, Generator, Trial};
-use urd_benches::workload::Operation::{
-    Idle, Kubernetes, LinearizableRange, Put, PutAtHalfRate, SerializableRange,
-};
-use urd_benches::workload::{Extent, Operation, Workload};
+use urd_benches::trial::{Flags, Trial};
+use urd_benches::workload::{Extent, Workload};
 
 /// Runs the same load on etcd and on Urd, and prints the ratios.
 ///
@@ -84,73 +82,6 @@ enum Output {
 /// A lasting load has so many times the keys of a burst.
 const LASTING_KEYS: u64 = 10;
 
-/// Loads for single servers, as bursts.
-const WORKLOADS: &[Workload] = &[
-    Workload::new("put, 1 connection, 1 client", Put, [1, 1], 5_000),
-    Workload::new("put, 100 connections, 1000 clients", Put, [100, 1000], 200_000),
-    Workload::new("put at half of that rate", PutAtHalfRate, [100, 1000], 200_000),
-    Workload::new("put, 1000 connections, 1000 clients", Put, [1000, 1000], 100_000),
-    Workload::new(
-        "linearizable get, 100 connections, 1000 clients",
-        LinearizableRange,
-        [100, 1000],
-        200_000,
-    ),
-    Workload::new(
-        "linearizable get, 1000 connections, 1000 clients",
-        LinearizableRange,
-        [1000, 1000],
-        100_000,
-    ),
-    Workload::new(
-        "serializable get, 100 connections, 1000 clients",
-        SerializableRange,
-        [100, 1000],
-        200_000,
-    ),
-];
-
-/// Loads for clusters, as bursts.
-const CLUSTER_WORKLOADS: &[Workload] = &[
-    Workload::new("idle", Idle, [0, 0], 0),
-    Workload::new("100 puts a second to the leader", Put, [1, 10], 500).to_leader().at_rate(100),
-    Workload::new("1000 puts a second to the leader", Put, [10, 10], 5_000)
-        .to_leader()
-        .at_rate(1_000),
-    Workload::new("put to the leader, 1 connection, 1 client", Put, [1, 1], 2_000).to_leader(),
-    Workload::new("put to the leader, 100 connections, 1000 clients", Put, [100, 1000], 100_000)
-        .to_leader(),
-    Workload::new("put to all members, 100 connections, 1000 clients", Put, [100, 1000], 100_000),
-    Workload::new(
-        "linearizable get from all members, 100 connections, 1000 clients",
-        LinearizableRange,
-        [100, 1000],
-        100_000,
-    ),
-    Workload::new("put of 4 KiB to the leader, 100 clients", Put, [100, 100], 20_000)
-        .to_leader()
-        .with_values(4 << 10),
-    Workload::new("put of 16 KiB to the leader, 100 clients", Put, [100, 100], 10_000)
-        .to_leader()
-        .with_values(16 << 10),
-    Workload::new("Kubernetes, objects of 2 KB, 100 clients", Kubernetes, [3, 100], 20_000)
-        .with_values(2_000),
-    Workload::new("Kubernetes, objects of 20 KB, 100 clients", Kubernetes, [3, 100], 10_000)
-        .with_values(20_000),
-];
-
-/// Additional loads with `--tls`. Each new connection counts as a request.
-const TLS_WORKLOADS: [Workload; 2] = [
-    Workload::new("new connections, 32 at once", Operation::Connect, [1, 32], 5_000),
-    Workload::new(
-        "2000 puts a second beside 500 new connections a second",
-        Operation::PutBesideConnections,
-        [10, 100],
-        20_000,
-    )
-    .at_rate(2_000),
-];
-
 /// A metric's name and value.
 type Metric = (&'static str, fn(&Trial) -> f64);
 
@@ -191,6 +122,8 @@ struct Row {
     is_lone: bool,
     /// By metric, in the order of the programs.
     metrics: BTreeMap<&'static str, Vec<Sample>>,
+    /// By metric, as far as bare members have a figure for the load.
+    bare: BTreeMap<&'static str, Sample>,
 }
 
 fn main() -> ExitCode {
@@ -220,8 +153,15 @@ fn compare(cli: &Cli) -> io::Result<()> {
         if workloads.is_empty() {
             continue;
         }
-        let shape = (members as usize, security);
-        let results = measure(&programs, &generator, &root, &workloads, cli.rounds, shape)?;
+        let comparison = Comparison {
+            programs: &programs,
+            generator: &generator,
+            root: &root,
+            rounds: cli.rounds,
+            members: members as usize,
+            security,
+        };
+        let results = measure(&comparison, &workloads)?;
         match cli.output {
             Output::Json => println!("{}", serde_json::to_string_pretty(&results)?),
             Output::Markdown => print_markdown(&results),
@@ -232,8 +172,8 @@ fn compare(cli: &Cli) -> io::Result<()> {
 
 /// All loads for so many members, with the sizes that the flags ask for.
 fn offered(cli: &Cli, members: u32) -> Vec<Workload> {
-    let usual = if members == 1 { WORKLOADS } else { CLUSTER_WORKLOADS };
-    let further = if cli.tls { &TLS_WORKLOADS[..] } else { &[] };
+    let usual = if members == 1 { loads::SINGLE } else { loads::CLUSTER };
+    let further = if cli.tls { loads::CONNECTING } else { &[] };
     let parts = if cli.flags.quick { 10 } else { 1 };
     let sized = |burst: &Workload| {
         if cli.burst {
@@ -262,67 +202,40 @@ fn programs(cli: &Cli) -> io::Result<Vec<Program>> {
     Ok([&[first], &cli.peer[..], &[last]].concat())
 }
 
-fn measure(
-    programs: &[Program],
-    generator: &Generator,
-    root: &Path,
-    workloads: &[Workload],
-    rounds: u32,
-    (members, security): (usize, Security),
-) -> io::Result<Results> {
-    let mut trials: Vec<Vec<Vec<Trial>>> = vec![vec![Vec::new(); programs.len()]; workloads.len()];
-    let mut floors = Vec::new();
-    for round in 0..rounds {
-        let mut order: Vec<usize> = (0..programs.len()).collect();
-        if round % 2 == 1 {
-            order.reverse();
-        }
-        for (workload, of_workload) in workloads.iter().zip(&mut trials) {
-            for &nth in &order {
-                let program = &programs[nth];
-                let trial = generator.trial(program, workload, root, (members, security))?;
-                // A shared disk has slow minutes, so the floor is measured directly after the trial.
-                if workload.is_lone() {
-                    floors.push(floor::measure(root, members)?);
-                }
-                eprintln!(
-                    "round {}/{rounds}, {}, {}: {:.0}/s, p50 {:.0} us, {:.1} us CPU",
-                    round + 1,
-                    workload.name,
-                    program.name,
-                    trial.requests_per_second,
-                    trial.p50_us,
-                    trial.server_cpu_us_per_request
-                );
-                of_workload[nth].push(trial);
-            }
-        }
+fn measure(comparison: &Comparison<'_>, workloads: &[Workload]) -> io::Result<Results> {
+    let mut rows = Vec::new();
+    for workload in workloads {
+        rows.push(row(workload, &comparison.run(workload)?));
     }
-    let rows = workloads.iter().zip(&trials).map(|(workload, trials)| row(workload, trials));
     Ok(Results {
-        rounds,
-        members,
-        tls: security == Security::Tls,
-        programs: programs.iter().map(|program| program.name.clone()).collect(),
-        rows: rows.collect(),
+        rounds: comparison.rounds,
+        members: comparison.members,
+        tls: comparison.security == Security::Tls,
+        programs: comparison.programs.iter().map(|program| program.name.clone()).collect(),
         seconds: workloads.first().and_then(|workload| match workload.extent {
             Extent::Lasting(time) => Some(time.as_secs_f64()),
             Extent::Burst(_) => None,
         }),
-        floor_us: Sample::of(floors),
+        floor_us: rows.iter().find(|row| row.is_lone).and_then(|row| row.bare.get(P50).cloned()),
+        rows,
     })
 }
 
-fn row(workload: &Workload, of_programs: &[Vec<Trial>]) -> Row {
-    let metrics = METRICS.iter().map(|(name, metric)| {
-        let sample = |trials: &Vec<Trial>| Sample::of(trials.iter().map(metric).collect());
-        (*name, of_programs.iter().filter_map(sample).collect())
-    });
+fn row(workload: &Workload, trials: &Trials) -> Row {
+    let mut metrics = BTreeMap::new();
+    let mut bare = BTreeMap::new();
+    for (name, metric) in METRICS {
+        metrics.insert(name, trials.programs.iter().filter_map(|it| sample(it, metric)).collect());
+        if let Some(sample) = sample(&trials.bare, metric).filter(|sample| sample.max > 0.0) {
+            bare.insert(name, sample);
+        }
+    }
     Row {
         workload: workload.name,
         clients: workload.clients,
         is_lone: workload.is_lone(),
-        metrics: metrics.collect(),
+        metrics,
+        bare,
     }
 }
 
@@ -330,7 +243,7 @@ fn print_markdown(results: &Results) {
     let (last, others) = results.programs.split_last().expect("invariant: there are two");
     let ratios = others.iter().map(|other| format!("{last} / {other}"));
     let heading = ["load".into(), "metric".into()].into_iter().chain(results.programs.clone());
-    let mut table = Table::new(heading.chain(ratios));
+    let mut table = Table::new(heading.chain(ratios).chain(["bare members".into()]));
     for row in &results.rows {
         // Only the first row has the name.
         let mut workload = row.workload;
@@ -342,7 +255,9 @@ fn print_markdown(results: &Results) {
             }
             let ratios = others.iter().map(|other| format!("{:.3}", last.median / other.median));
             let names = [std::mem::take(&mut workload).into(), name.into()].into_iter();
-            table.row(names.chain(samples.iter().map(spread)).chain(ratios).collect::<Vec<_>>());
+            let bare = row.bare.get(name).map(spread).unwrap_or_default();
+            let cells = names.chain(samples.iter().map(spread)).chain(ratios).chain([bare]);
+            table.row(cells.collect::<Vec<_>>());
         }
     }
     match results.seconds {
@@ -358,7 +273,6 @@ fn print_markdown(results: &Results) {
         println!("Clusters of {members} members on one machine; CPU and memory are their sums.");
     }
     println!("\n{table}");
-    print_floor(results);
 }
 
 fn spread(sample: &Sample) -> String {
@@ -367,22 +281,4 @@ fn spread(sample: &Sample) -> String {
     }
     let (min, max) = (figure(sample.min), figure(sample.max));
     format!("{} ({min} - {max})", figure(sample.median))
-}
-
-/// Prints the latency of one client as a multiple of the hardware's.
-fn print_floor(results: &Results) {
-    let Some(floor) = &results.floor_us else { return };
-    println!(
-        "Bare members with the same writes and round trips have a p50 of {} us.",
-        spread(floor)
-    );
-    for row in results.rows.iter().filter(|row| row.is_lone) {
-        for (program, p50) in results.programs.iter().zip(&row.metrics[P50]) {
-            println!(
-                "{}, {program}: {} times that.",
-                row.workload,
-                figure(p50.median / floor.median)
-            );
-        }
-    }
 }

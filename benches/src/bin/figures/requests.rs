@@ -1,0 +1,115 @@
+//! The tables of puts and gets.
+
+use std::io;
+use std::time::Duration;
+
+use urd_benches::cluster::{Program, Security};
+use urd_benches::comparison::{Comparison, sample};
+use urd_benches::loads;
+use urd_benches::table::{Table, rounded};
+use urd_benches::trial::{Generator, Trial};
+use urd_benches::workload::{Extent, Operation, VALUE_BYTES, Workload};
+
+use crate::setup::{Setup, columns};
+
+const TIME: Duration = Duration::from_secs(10);
+const ROUNDS: u32 = 2;
+
+/// The name of a figure, and its value.
+type Metric = (&'static str, fn(&Trial) -> f64);
+
+const RATE: Metric = ("requests a second", |it| it.requests_per_second);
+const P50: Metric = ("p50, ms", |it| it.p50_us / 1e3);
+const P99: Metric = ("p99, ms", |it| it.p99_us / 1e3);
+const P99_9: Metric = ("p99.9, ms", |it| it.p99_9_us / 1e3);
+const CPU: Metric = ("CPU for a request, us", |it| it.server_cpu_us_per_request);
+const SHARE: Metric = ("% of a core", |it| it.server_cpu_percent);
+const WRITTEN: Metric = ("written for a request, KB", |it| it.written_bytes_per_request / 1e3);
+
+pub fn one_member(setup: &Setup) -> io::Result<String> {
+    let mut workloads = loads::SINGLE.to_vec();
+    workloads.retain(|it| it.operation != Operation::SerializableRange);
+    table(setup, &with_epoll(setup), &workloads, 1, Security::Plain)
+}
+
+pub fn three_members(setup: &Setup) -> io::Result<String> {
+    table(setup, &with_epoll(setup), loads::CLUSTER, 3, Security::Plain)
+}
+
+pub fn tls(setup: &Setup) -> io::Result<String> {
+    let mut workloads = loads::SINGLE.to_vec();
+    workloads.retain(|it| it.operation == Operation::Put && it.conns == 100);
+    workloads.extend(loads::CONNECTING);
+    table(setup, &setup.both(), &workloads, 1, Security::Tls)
+}
+
+pub fn gateway(setup: &Setup) -> io::Result<String> {
+    let labels = ["puts a second", "CPU for a put, us", "gets a second", "CPU for a get, us"];
+    columns(&setup.both(), labels, |program| {
+        let server = setup.start(program, 1)?;
+        let measure = |call| -> io::Result<[f64; 2]> {
+            let line = format!(
+                "--conns=64 --clients=64 gateway {call} --total=100000 --key-space-size=10000 --val-size=256"
+            );
+            let (report, cpu) = setup.load_with_cpu(&server, &line)?;
+            Ok([report.requests_per_second, cpu / report.requests as f64])
+        };
+        let [puts, put_cpu] = measure("put")?;
+        let [gets, get_cpu] = measure("range")?;
+        Ok([puts, put_cpu, gets, get_cpu])
+    })
+}
+
+fn with_epoll(setup: &Setup) -> [Program; 3] {
+    [setup.etcd.clone(), setup.urd_with("Urd on epoll", "--io=epoll"), setup.urd.clone()]
+}
+
+/// The figures that say most about `workload`.
+fn metrics(workload: &Workload) -> &'static [Metric] {
+    match workload.operation {
+        Operation::Idle => &[SHARE],
+        Operation::PutAtHalfRate => &[P50, P99_9, CPU],
+        _ if workload.rate > 0 => &[SHARE, P99],
+        _ if workload.is_lone() => &[P50, CPU],
+        Operation::Put if workload.value_bytes > VALUE_BYTES => &[RATE, CPU, WRITTEN],
+        _ => &[RATE, P99, CPU],
+    }
+}
+
+/// `programs` begin with etcd, and end with Urd.
+fn table(
+    setup: &Setup,
+    programs: &[Program],
+    workloads: &[Workload],
+    members: usize,
+    security: Security,
+) -> io::Result<String> {
+    let generator = &Generator(setup.program("benchmark"));
+    let comparison =
+        Comparison { programs, generator, root: &setup.root, rounds: ROUNDS, members, security };
+    let has_floor = workloads.iter().any(Workload::has_floor);
+    let mut heading = vec!["load", ""];
+    heading.extend(programs.iter().map(|program| program.name.as_str()));
+    heading.push("Urd / etcd");
+    if has_floor {
+        heading.push("bare");
+    }
+    let mut table = Table::new(heading).with_text_columns(2);
+    for workload in workloads {
+        let trials = comparison.run(&Workload { extent: Extent::Lasting(TIME), ..*workload })?;
+        let mut load = workload.name;
+        for &(name, metric) in metrics(workload) {
+            let median = |trials: &[Trial]| sample(trials, metric).map_or(0.0, |it| it.median);
+            let figures: Vec<f64> = trials.programs.iter().map(|trials| median(trials)).collect();
+            let mut row = vec![std::mem::take(&mut load).to_owned(), name.to_owned()];
+            row.extend(figures.iter().copied().map(rounded));
+            row.push(rounded(figures[figures.len() - 1] / figures[0]));
+            if has_floor {
+                let bare = median(&trials.bare);
+                row.push(if bare > 0.0 { rounded(bare) } else { String::new() });
+            }
+            table.row(row);
+        }
+    }
+    Ok(table.to_string())
+}

@@ -1,0 +1,140 @@
+//! The programs of a run, and the steps that its tables share.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use std::{env, fs, io, thread};
+
+use urd_benches::cargo;
+use urd_benches::cluster::{Cluster, Program, Security};
+use urd_benches::table::{Table, rounded};
+use urd_benches::trial::{QUOTA, generate, server_flags};
+use urd_tools::report::{Kind, Report};
+
+const LOAD_TIMEOUT: Duration = Duration::from_secs(1200);
+pub const MEGABYTE: f64 = 1e6;
+
+pub struct Setup {
+    pub etcd: Program,
+    pub urd: Program,
+    pub clientv3: Option<PathBuf>,
+    /// The directory for data.
+    pub root: PathBuf,
+    /// The directory of this program, which has the others of its build.
+    built: PathBuf,
+}
+
+impl Setup {
+    pub fn new(etcd: &Path, clientv3: Option<PathBuf>, root: PathBuf) -> io::Result<Setup> {
+        let built = env::current_exe()?.with_file_name("");
+        fs::create_dir_all(&root)?;
+        let urd = Program::new("Urd", built.join("urd"));
+        Ok(Setup { etcd: cargo::etcd(etcd)?, urd, clientv3, root, built })
+    }
+
+    /// The path of another program of this build.
+    pub fn program(&self, name: &str) -> PathBuf {
+        self.built.join(name)
+    }
+
+    /// Urd with one more flag, under another name.
+    pub fn urd_with(&self, name: &str, flag: &str) -> Program {
+        Program { name: name.into(), flags: vec![flag.into()], ..self.urd.clone() }
+    }
+
+    pub fn both(&self) -> [Program; 2] {
+        [self.etcd.clone(), self.urd.clone()]
+    }
+
+    pub fn start(&self, program: &Program, members: usize) -> io::Result<Cluster> {
+        Cluster::start(program, &self.root, members, &[QUOTA], Security::Plain)
+    }
+
+    /// Runs `benchmark` with the words of `line`.
+    pub fn load(&self, cluster: &Cluster, line: &str) -> io::Result<Report> {
+        self.load_at(server_flags(cluster), line)
+    }
+
+    /// Runs `benchmark` with `flags` and the words of `line`.
+    pub fn load_at(&self, mut flags: Vec<String>, line: &str) -> io::Result<Report> {
+        flags.extend(line.split_whitespace().map(String::from));
+        flags.push("--output=json".into());
+        generate(&self.program("benchmark"), &flags, LOAD_TIMEOUT)
+    }
+
+    /// Runs a load. Also returns the server's CPU time for it, in microseconds.
+    pub fn load_with_cpu(&self, cluster: &Cluster, line: &str) -> io::Result<(Report, f64)> {
+        let before = cluster.cpu_time()?;
+        let report = self.load(cluster, line)?;
+        Ok((report, (cluster.cpu_time()? - before).as_secs_f64() * 1e6))
+    }
+
+    /// The table of the commit and the machine.
+    pub fn describe(&self) -> io::Result<String> {
+        let mut git = Command::new("git");
+        git.current_dir(cargo::repository()).args([
+            "describe",
+            "--always",
+            "--dirty",
+            "--exclude=*",
+        ]);
+        let cpus = fs::read_to_string("/proc/cpuinfo")?;
+        let model = cpus.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));
+        let system = rustix::system::sysinfo();
+        let memory = system.totalram as f64 * f64::from(system.mem_unit) / f64::from(1 << 30);
+        let kernel = rustix::system::uname().release().to_string_lossy().into_owned();
+        let mut table = Table::new(["commit", "CPU", "cores", "memory", "Linux"]);
+        table.row([
+            output(&mut git)?.trim().into(),
+            model.map_or("unknown", |(_, name)| name.trim()).into(),
+            thread::available_parallelism()?.to_string(),
+            format!("{memory:.0} GiB"),
+            kernel.split('-').next().unwrap_or_default().into(),
+        ]);
+        Ok(table.to_string())
+    }
+
+    /// A directory for files beside the servers' data, which is removed when it is dropped.
+    pub fn scratch(&self) -> io::Result<tempfile::TempDir> {
+        tempfile::tempdir_in(&self.root)
+    }
+}
+
+/// A table with a column for each program. `measure` returns a figure for each of `labels`.
+pub fn columns<const N: usize>(
+    programs: &[Program],
+    labels: [&str; N],
+    mut measure: impl FnMut(&Program) -> io::Result<[f64; N]>,
+) -> io::Result<String> {
+    let columns = programs.iter().map(&mut measure).collect::<io::Result<Vec<_>>>()?;
+    let names = programs.iter().map(|program| program.name.as_str());
+    let mut table = Table::new([""].into_iter().chain(names));
+    for (row, label) in labels.into_iter().enumerate() {
+        let figures = columns.iter().map(|column| rounded(column[row]));
+        table.row([label.into()].into_iter().chain(figures).collect::<Vec<_>>());
+    }
+    Ok(table.to_string())
+}
+
+/// Runs `command` to its end, and returns its standard output. Fails if it does not succeed.
+pub fn output(command: &mut Command) -> io::Result<String> {
+    let output = command.stdin(Stdio::null()).stderr(Stdio::inherit()).output()?;
+    if !output.status.success() {
+        return Err(io::Error::other(format!("{command:?} failed: {}", output.status)));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+pub fn kind<'a>(report: &'a Report, name: &str) -> io::Result<&'a Kind> {
+    let found = report.kinds.iter().find(|kind| kind.name == name);
+    found.ok_or_else(|| io::Error::other(format!("the load has measured no {name}")))
+}
+
+pub fn counter(report: &Report, name: &str) -> io::Result<f64> {
+    let found = report.counters.get(name).map(|count| *count as f64);
+    found.ok_or_else(|| io::Error::other(format!("the load has counted no {name}")))
+}
+
+pub fn milliseconds(nanoseconds: u64) -> f64 {
+    nanoseconds as f64 / 1e6
+}
