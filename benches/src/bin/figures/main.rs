@@ -78,13 +78,27 @@ fn run(cli: &Cli) -> io::Result<()> {
     let root = cli.data_root.clone().unwrap_or_else(|| cargo::target_directory().join("figures"));
     let setup = Setup::new(&cli.etcd, cli.clientv3.clone(), root)?;
     let mut tables = BTreeMap::new();
+    let mut failures = Vec::new();
     for (name, measure) in TABLES {
-        if cli.only.is_empty() || cli.only.iter().any(|only| only == name) {
-            let table =
-                measure(&setup).map_err(|error| io::Error::other(format!("{name}: {error}")))?;
-            println!("<!-- figures: {name} -->\n{table}");
-            tables.insert(name, table);
+        if !cli.only.is_empty() && !cli.only.iter().any(|only| only == name) {
+            continue;
         }
+        match measure(&setup) {
+            Ok(table) => {
+                println!("<!-- figures: {name} -->\n{table}");
+                tables.insert(name, table);
+            }
+            Err(error) => {
+                eprintln!("figures: {name}: {error}");
+                failures.push(name);
+            }
+        }
+    }
+    if !failures.is_empty() {
+        let failed = failures.join(", ");
+        return Err(io::Error::other(format!(
+            "these tables failed, so no page is changed: {failed}"
+        )));
     }
     if !cli.only.is_empty() {
         return Ok(());

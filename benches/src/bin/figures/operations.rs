@@ -152,7 +152,7 @@ pub fn repair(setup: &Setup) -> io::Result<String> {
 
 /// Cuts the oldest file of the history in a data directory short.
 fn cut_history(data_dir: &Path) -> io::Result<()> {
-    let directory = data_dir.join("member/snap/urd");
+    let directory = data_dir.join("member/snap/urd/tree");
     let paths = fs::read_dir(&directory)?.flatten().map(|entry| entry.path());
     let oldest = paths.filter(|path| path.extension().is_some_and(|it| it == "history")).min();
     let missing = || io::Error::other(format!("{} has no history", directory.display()));
