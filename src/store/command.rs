@@ -479,7 +479,11 @@ impl BatchBuilder {
         self.bytes.len()
     }
 
+    /// The data of the raft entry. They keep at most twice their length in memory, since the log's bounds count only lengths.
     pub fn finish(self) -> Bytes {
+        if self.bytes.capacity() > 2 * self.bytes.len() {
+            return Bytes::copy_from_slice(&self.bytes);
+        }
         self.bytes.freeze()
     }
 }

@@ -14,7 +14,8 @@ use super::value::{Form, Value};
 const COMPRESSED_BYTES_PER_REQUEST: usize = 1 << 20;
 /// Values shorter than this are not compressed: they would save too little to justify decompression on each read.
 pub const VALUE_BYTES_MIN: usize = 1536;
-/// A value is stored compressed only if it shrinks to this fraction or less. A smaller saving does not justify slower reads.
+/// A value is stored compressed only if it shrinks to this fraction or less. This excludes random text such as base64, for which
+/// compression would save only a quarter and double the time of a read.
 const KEPT_PARTS: (usize, usize) = (2, 3);
 /// Values with a higher compression ratio are stored uncompressed, so that little data on disk cannot expand to a huge response.
 const SHRINKAGE_MAX: usize = 32;
@@ -22,7 +23,7 @@ const SHRINKAGE_MAX: usize = 32;
 const SAMPLE_BYTES: usize = 32;
 const SAMPLES: usize = 16;
 /// A value looks random if two of its bytes are equal less often than with so many equally likely symbols. base64 has 64, and
-/// text and Kubernetes' objects act like 30 at most.
+/// text and Kubernetes' objects act like 30 at most. Without repetitions, 40 shrink to two thirds.
 const RANDOM_SYMBOLS_MIN: usize = 50;
 
 /// A copy of the put with a compressed value. `None` if that saves too little.
@@ -70,7 +71,7 @@ fn compress(value: &[u8], out: &mut Vec<u8>) -> bool {
         && out.len() - begin > value.len() / SHRINKAGE_MAX
 }
 
-/// Whether the bytes of `value` are spread as evenly as those of encrypted data or of base64, which seldom shrink.
+/// Whether the bytes of `value` are spread as evenly as those of encrypted data or of base64, so that only repetitions shrink it.
 fn looks_random(value: &[u8]) -> bool {
     let mut counts = [0_usize; 256];
     let mut equal_pairs = 0;

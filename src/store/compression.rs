@@ -14,19 +14,20 @@ use zstd::zstd_safe::{CParameter, find_frame_compressed_size, get_frame_content_
 
 use super::dictionary::DICTIONARY;
 
-/// zstd's best level that leaves literals as they are. Level 1 saves another seventh of the size, but its values take twice as
-/// long to read. `.cargo/config.toml` leaves the algorithms of higher levels out of the build.
-const LEVEL: i32 = -1;
+/// The levels of zstd that are tried, in this order. Level -1 leaves literals as they are, so its values take half the time to
+/// read. Level 1 codes them, which also shrinks values with few repetitions, such as hexadecimal text. `.cargo/config.toml`
+/// leaves the algorithms of higher levels out of the build.
+const LEVELS: [i32; 2] = [-1, 1];
 /// A level that skips quickly over bytes without repetitions.
 const TRIAL_LEVEL: i32 = -3;
 
-static ENCODER: LazyLock<EncoderDictionary<'static>> =
-    LazyLock::new(|| EncoderDictionary::copy(DICTIONARY, LEVEL));
+static ENCODERS: LazyLock<[EncoderDictionary<'static>; LEVELS.len()]> =
+    LazyLock::new(|| LEVELS.map(|level| EncoderDictionary::copy(DICTIONARY, level)));
 static DECODER: LazyLock<DecoderDictionary<'static>> =
     LazyLock::new(|| DecoderDictionary::copy(DICTIONARY));
 
 thread_local! {
-    static COMPRESSOR: RefCell<Option<Compressor<'static>>> = const { RefCell::new(None) };
+    static COMPRESSORS: RefCell<[Option<Compressor<'static>>; LEVELS.len()]> = const { RefCell::new([None, None]) };
     static TRIAL: RefCell<Option<Compressor<'static>>> = const { RefCell::new(None) };
     static DECOMPRESSOR: RefCell<Option<Decompressor<'static>>> = const { RefCell::new(None) };
 }
@@ -40,15 +41,17 @@ pub(super) fn compress(value: &[u8], bytes_max: usize, out: &mut Vec<u8>) -> boo
     // Give zstd a slice of `bytes_max` bytes at the end of `out`, so that it fails if the result would be longer.
     let begin = out.len();
     out.resize(begin + bytes_max, 0);
-    let written = COMPRESSOR.with_borrow_mut(|compressor| {
-        let compressor = match compressor {
-            Some(compressor) => compressor,
-            none => none.insert(new_compressor()?),
-        };
-        compressor.compress_to_buffer(value, &mut out[begin..])
+    let written = COMPRESSORS.with_borrow_mut(|compressors| {
+        compressors.iter_mut().zip(&*ENCODERS).find_map(|(compressor, encoder)| {
+            let compressor = match compressor {
+                Some(compressor) => compressor,
+                none => none.insert(new_compressor(encoder).ok()?),
+            };
+            compressor.compress_to_buffer(value, &mut out[begin..]).ok()
+        })
     });
-    out.truncate(begin + written.as_ref().copied().unwrap_or(0));
-    written.is_ok()
+    out.truncate(begin + written.unwrap_or(0));
+    written.is_some()
 }
 
 /// Whether `value` shrinks to `bytes_max` without the dictionary. For random bytes, this is much quicker than [`compress`].
@@ -63,8 +66,8 @@ pub(super) fn has_repetitions(value: &[u8], bytes_max: usize) -> bool {
     written.is_ok()
 }
 
-fn new_compressor() -> io::Result<Compressor<'static>> {
-    let mut compressor = Compressor::with_prepared_dictionary(&ENCODER)?;
+fn new_compressor(encoder: &'static EncoderDictionary<'static>) -> io::Result<Compressor<'static>> {
+    let mut compressor = Compressor::with_prepared_dictionary(encoder)?;
     compressor.set_parameter(CParameter::ContentSizeFlag(true))?;
     compressor.set_parameter(CParameter::ChecksumFlag(false))?;
     compressor.set_parameter(CParameter::DictIdFlag(false))?;

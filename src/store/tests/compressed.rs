@@ -55,6 +55,21 @@ fn only_long_and_regular_values_are_compressed() {
 }
 
 #[test]
+fn literals_are_not_coded_if_repetitions_save_enough() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let digits: Vec<u8> = (0..1000).map(|_| random.digit(16) as u8).collect();
+    let entry = entry(&compressed(&Command::Put(long_put("a", digits.repeat(9).into()))));
+    assert!(entry.windows(16).any(|bytes| bytes == &digits[..16]));
+}
+
+#[test]
+fn an_entry_does_not_keep_the_space_of_a_larger_one() {
+    let mut batch = BatchBuilder::with_capacity(1 << 20);
+    batch.append_command(&Command::Put(put("a", "b")));
+    assert!(batch.finish().try_into_mut().unwrap().capacity() < 100);
+}
+
+#[test]
 fn a_request_with_compressed_values_is_read_back() {
     let puts = [long_put("a", text(9000)), put("b", "short"), put("c", "")];
     let nested = Request::RequestTxn(txn_of(puts.clone().map(Request::RequestPut).to_vec()));
