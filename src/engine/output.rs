@@ -80,7 +80,7 @@ impl Output {
         }
         // Fill the buffer only slightly beyond `unit` bytes: whole units are returned, and the excess must be copied.
         let missing = unit - self.body.len() + unit.min(STEP_BYTES) / 16;
-        // A step ends with a whole record. If that does not fit, the buffer is moved.
+        // A step ends with a whole record. An eighth of a piece is enough for most, and a longer one moves the buffer.
         self.body.reserve(missing + 2 * PAGE_BYTES + unit / 8);
         let bytes = missing.min(STEP_BYTES);
         give_way();

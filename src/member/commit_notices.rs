@@ -5,7 +5,8 @@
 //! member leave within [`NOTICE_DELAY`]. It is not held back if somebody waits for it: a follower that forwarded an
 //! entry or requested a read index, a change of the members, or a transfer of leadership.
 //!
-//! Under a light load no entry follows, and the delay would only cost a wake-up. Then a notice leaves at the end of its pass.
+//! If no entry has followed the last notice in time, the next one leaves at the end of its pass. Under a light load, the delay
+//! would only cost a wake-up.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -25,7 +26,7 @@ pub(super) struct CommitNotices {
     /// Since when the oldest held commit notice waits to be sent.
     since: Option<Instant>,
     /// When notices were last released because no entry had followed. `None` once an entry has come within [`NOTICE_DELAY`].
-    unfollowed: Option<Instant>,
+    released_at: Option<Instant>,
     /// Index of the newest entry that a follower forwarded. Commit notices go out without delay until one has covered this index.
     forwarded: Index,
     /// The highest commit index that was sent to any follower.
@@ -48,7 +49,7 @@ impl CommitNotices {
                     // Drop the follower's held commit notice: an append with entries carries the commit index itself.
                     self.held.remove(&message.to);
                     self.sent = self.sent.max(Index(message.commit));
-                    self.unfollowed.take_if(|since| now < *since + NOTICE_DELAY);
+                    self.released_at.take_if(|since| now < *since + NOTICE_DELAY);
                 }
                 MessageType::MsgAppend if self.sent >= self.forwarded => {
                     if self.held.is_empty() {
@@ -73,7 +74,7 @@ impl CommitNotices {
         if self.held.is_empty() {
             return None;
         }
-        let delay = if self.unfollowed.is_some() { Duration::ZERO } else { NOTICE_DELAY };
+        let delay = if self.released_at.is_some() { Duration::ZERO } else { NOTICE_DELAY };
         Some(self.since? + delay)
     }
 
@@ -82,7 +83,7 @@ impl CommitNotices {
         if self.release_at().is_none_or(|at| now < at) {
             return Vec::new();
         }
-        self.unfollowed = Some(now);
+        self.released_at = Some(now);
         self.release_all()
     }
 

@@ -44,6 +44,7 @@ impl<W: World> Member<W> {
             // Skip the pass during the installation of a snapshot: a stepped message could make raft refuse that snapshot.
             return Ok(next);
         }
+        let begun = self.world.now();
         self.step_peers(&mut applied, &mut next)?;
         self.reads.request_index(&self.world, &self.settings, &mut self.driver);
         self.queue_own_proposals(&mut next);
@@ -54,7 +55,8 @@ impl<W: World> Member<W> {
         next.is_now |= self.has_due_proposals();
         next.not_after(self.late_write_at());
         next.not_after(self.peers.notices.release_at());
-        next.not_after(self.proposals.paused_until(self.world.now()));
+        // A pause that has ended during this pass may have held back a proposal.
+        next.not_after(self.proposals.paused_until(begun));
         Ok(next)
     }
 

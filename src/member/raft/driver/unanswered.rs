@@ -1,11 +1,11 @@
 //! Appends that a follower does not acknowledge.
 //!
 //! raft-rs sends an append without entries whenever the commit index advances, and the follower acknowledges it. That response
-//! tells the leader nothing, and under a light load takes a wake-up. So the leader marks such an append in its `context`, and the
+//! reports nothing new, and under a light load takes a wake-up. So the leader marks such an append in its `context`, and the
 //! follower responds only if it rejects it. Earlier releases ignore the mark.
 //!
-//! An append needs its response if the follower has not acknowledged all entries before it: it may probe that log, or ask again
-//! for a lost acknowledgement.
+//! An append needs its response if the follower has not acknowledged all entries before it: the leader may be probing that log,
+//! or asking again for a lost acknowledgement.
 
 use bytes::Bytes;
 use raft::ProgressState;
@@ -16,7 +16,7 @@ use super::node::Node;
 const MARK: &[u8] = &[1];
 
 /// Marks the appends among `messages` that need no response. A leader that may be removed marks none: it stays until the
-/// responses show who knows of its removal.
+/// responses show which voters know of its removal.
 pub(super) fn mark(node: &Node, messages: &mut [Message]) {
     if !node.leads() || node.has_pending_change() {
         return;
