@@ -1,7 +1,8 @@
-//! The hardware's minimum for a load of puts: bare members that only move its bytes, and look at none of them.
+//! The floor of a load of puts: bare members that only move its bytes, and look at none of them.
 //!
 //! Each member is a thread that sleeps while it waits. The leader sends the requests that have arrived on to its followers,
-//! writes them, and responds when a majority has written. A write is the fastest one for a log: `O_DIRECT | O_DSYNC`, over zeros.
+//! writes them, and responds when enough followers for a majority have written too. It has one write at a time, so it shows the
+//! least CPU, but the least latency only for one client. A write is the fastest one for a log: `O_DIRECT | O_DSYNC`, over zeros.
 //! Each member also copies the requests to the page cache, where a reader would find the values. That copy is never flushed.
 
 use std::fs::{File, OpenOptions};
@@ -25,7 +26,7 @@ const LOG_BYTES: usize = 16 << 20;
 /// Approximate size of a put without its value, and of its response.
 const HEAD_BYTES: usize = 44;
 const RESPONSE_BYTES: usize = 60;
-/// The time of a load that is given as a number of requests.
+/// The duration of a load that is given as a number of requests.
 const BURST_TIME: Duration = Duration::from_secs(1);
 
 /// Runs the puts of `workload` on bare members. `directory` is on the file system of the servers' data.
@@ -152,7 +153,8 @@ impl Member {
             for follower in readable(&self.followers, None)? {
                 let mut response = [0; RESPONSE_BYTES];
                 self.followers[follower].read_exact(&mut response)?;
-                let number = response.first_chunk().expect("invariant: it is longer");
+                let number =
+                    response.first_chunk().expect("invariant: a response has over 8 bytes");
                 written[follower] = u64::from_le_bytes(*number);
             }
         }
@@ -181,7 +183,7 @@ fn readable(sockets: &[TcpStream], pause: Option<Duration>) -> io::Result<Vec<us
     Ok((0..polled.len()).filter(|index| !polled[*index].revents().is_empty()).collect())
 }
 
-/// The near and the far ends of connections on the loopback network.
+/// The client and server ends of connections on the loopback network.
 fn connections(count: usize) -> io::Result<(Vec<TcpStream>, Vec<TcpStream>)> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let mut near = Vec::new();

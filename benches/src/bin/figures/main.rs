@@ -103,8 +103,8 @@ fn run(cli: &Cli) -> io::Result<()> {
     if !cli.only.is_empty() {
         return Ok(());
     }
-    let headlines = headlines(&setup.etcd.name, &tables)?;
     write("docs/performance.md", &tables)?;
+    let headlines = headlines(&setup.etcd.name, &tables)?;
     write("README.md", &BTreeMap::from([("headlines", headlines)]))
 }
 

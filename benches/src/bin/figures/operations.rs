@@ -102,7 +102,8 @@ impl Drop for MemoryGroup {
 }
 
 pub fn snapshots(setup: &Setup) -> io::Result<String> {
-    let labels = ["`snapshot save`, s", "p99 of the puts, ms", "`snapshot restore`, s"];
+    let labels =
+        ["`snapshot save`, s", "p99 of the puts in its first 3 s, ms", "`snapshot restore`, s"];
     columns(slice::from_ref(&setup.urd), labels, |program| {
         let server = setup.start(program, 1)?;
         setup.load(&server, GIGABYTE_FILL)?;
@@ -129,7 +130,8 @@ fn seconds(command: &mut Command) -> io::Result<f64> {
 }
 
 pub fn repair(setup: &Setup) -> io::Result<String> {
-    let labels = ["from its start until it has caught up, s", "p99 of the puts, ms"];
+    let labels =
+        ["from its start until it has caught up, s", "p99 of the puts in the first 30 s, ms"];
     columns(slice::from_ref(&setup.urd), labels, |program| {
         let mut cluster = setup.start(program, 3)?;
         setup.load(&cluster, GIGABYTE_FILL)?;

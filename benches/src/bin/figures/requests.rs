@@ -64,7 +64,7 @@ fn with_epoll(setup: &Setup) -> [Program; 3] {
     [setup.etcd.clone(), setup.urd_with("Urd on epoll", "--io=epoll"), setup.urd.clone()]
 }
 
-/// The figures that say most about `workload`.
+/// The rows that the table has for `workload`.
 fn metrics(workload: &Workload) -> &'static [Metric] {
     match workload.operation {
         Operation::Idle => &[SHARE],

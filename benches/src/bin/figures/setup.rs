@@ -20,7 +20,7 @@ pub struct Setup {
     pub clientv3: Option<PathBuf>,
     /// The directory for data.
     pub root: PathBuf,
-    /// The directory of this program, which has the others of its build.
+    /// The directory of this binary, which has the other binaries of its build.
     built: PathBuf,
 }
 
@@ -32,7 +32,7 @@ impl Setup {
         Ok(Setup { etcd: cargo::etcd(etcd)?, urd, clientv3, root, built })
     }
 
-    /// The path of another program of this build.
+    /// The path of another binary of this build.
     pub fn program(&self, name: &str) -> PathBuf {
         self.built.join(name)
     }
@@ -69,7 +69,7 @@ impl Setup {
         Ok((report, (cluster.cpu_time()? - before).as_secs_f64() * 1e6))
     }
 
-    /// The table of the commit and the machine.
+    /// A table that names the measured commit and the machine.
     pub fn describe(&self) -> io::Result<String> {
         let mut git = Command::new("git");
         git.current_dir(cargo::repository()).args([
