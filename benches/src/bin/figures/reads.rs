@@ -36,8 +36,8 @@ pub fn fairness(setup: &Setup) -> io::Result<String> {
 pub fn watches(setup: &Setup) -> io::Result<String> {
     let labels = [
         "events a second, of 1,000,000",
-        "from a put's due time to its event, p50, ms",
-        "from a put's due time to its event, p99, ms",
+        "from a put's response to its event, p50, ms",
+        "from a put's response to its event, p99, ms",
         "CPU for an event, us",
     ];
     let line = "--conns=20 watch --streams=100 --watch-per-stream=100 --watched-key-total=1 --put-rate=100 --put-total=1000";
@@ -57,8 +57,8 @@ pub fn watchers(setup: &Setup) -> io::Result<String> {
     let labels = [
         "bytes of memory for each, if all watch one key",
         "bytes of memory for each, if each watches a separate key",
-        "from a put to its events, p50, ms",
-        "from a put to its events, p99, ms",
+        "from a put's response to its events, p50, ms",
+        "from a put's response to its events, p99, ms",
     ];
     columns(std::slice::from_ref(&setup.urd), labels, |program| {
         let watch = |line: &str| {
