@@ -277,9 +277,10 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             output.failed_reads.extend(self.reads.take_unconfirmed());
             return Ok(());
         }
-        let conf = self.node.raw.raft.prs().conf().to_conf_state();
-        if let Some(change) = conf_state::next_change(self.members(), &conf) {
-            self.node.raw.apply_conf_change(&change)?;
+        // The replacement of a member takes two changes: it adds a learner, and removes the former member.
+        let mut conf = self.node.raw.raft.prs().conf().to_conf_state();
+        while let Some(change) = conf_state::next_change(self.members(), &conf) {
+            conf = self.node.raw.apply_conf_change(&change)?;
         }
         Ok(())
     }

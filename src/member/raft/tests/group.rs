@@ -277,6 +277,19 @@ impl Group {
         self.change(at, &what, &Command::MemberAdd(add));
     }
 
+    /// Adds the learner `id`, and removes `former` in the same entry.
+    pub(super) fn replace_member(&mut self, at: u64, former: u64, id: u64) {
+        let add = MemberAdd {
+            id,
+            peer_urls: peer_urls(former),
+            is_learner: true,
+            learners_max: 1,
+            replaces: former,
+            ..MemberAdd::default()
+        };
+        self.change(at, &format!("replace {former} by {id}"), &Command::MemberAdd(add));
+    }
+
     /// Advances a member until it has nothing to do. Completes its writes unless they are held.
     pub(super) fn work(&mut self, id: u64) {
         loop {

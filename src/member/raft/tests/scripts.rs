@@ -12,7 +12,7 @@
 //! copy FROM TO, paste           sends messages in flight a second time
 //! hold ID, release ID           keeps the writes of a member's log in flight, completes them
 //! put ID KEY VALUE, read ID NAME
-//! add ID NEW, add-learner ID NEW, promote ID OTHER, remove ID OTHER
+//! add ID NEW, add-learner ID NEW, promote ID OTHER, remove ID OTHER, replace ID OTHER NEW
 //! join NEW, start ID, crash ID
 //! transfer ID OTHER             transfers leadership
 //! raise ID                      raises the cluster version
@@ -100,6 +100,7 @@ impl Runner {
             "read" => group.read(number(1), word(2)),
             "add" => group.add_member(number(1), number(2), false),
             "add-learner" => group.add_member(number(1), number(2), true),
+            "replace" => group.replace_member(number(1), number(2), number(3)),
             "promote" => {
                 let promote = Command::MemberPromote(MemberPromoteRequest { id: number(2) });
                 group.change(number(1), &command.replace(&format!(" {}", number(1)), ""), &promote);
