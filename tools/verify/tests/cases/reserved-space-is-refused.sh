@@ -36,15 +36,17 @@ serve --snapshot-count 3
 eventually has_next_segment || wrong "no second segment: $(last_words)"
 for _ in 1 2 3; do etcdctl put a 1 >/dev/null || wrong "a put fails"; done
 eventually shows 'urd_disk_checkpoint_duration_seconds_count [1-9]' || wrong "no checkpoint: $(last_words)"
+# A further checkpoint may be under way, and must not meet the full disk. A defragmentation waits for it.
+etcdctl defrag >/dev/null || wrong "no defragmentation: $(last_words)"
 
 fill none
-# The entries of the start decide which of these puts begins a checkpoint. Puts after its failure are refused.
+# One of these puts begins a checkpoint. Puts after its failure are refused.
 for n in 1 2 3; do
     large_put "tree$n"
     wait "$!" || break
     written=tree$n
 done
-[ -n "${written:-}" ] || wrong "a put fails although the log has space"
+[ -n "${written:-}" ] || wrong "a put fails although the log has space: $(last_words)"
 eventually grep -q 'the disk is full: write .*/tree/' "$T/m.log" || wrong "a checkpoint does not wait for space: $(last_words)"
 rm "$T/data/ballast"
 eventually grep -q 'the disk has space again' "$T/m.log" || wrong "the checkpoint does not go on: $(last_words)"
