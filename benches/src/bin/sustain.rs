@@ -1,4 +1,4 @@
-//! `benches/sustain`: minutes of random puts on a full store, for Urd and etcd, one after the other.
+//! `benches/sustain`: minutes of random puts on a full store, for Urd, etcd or an earlier release, one after the other.
 //!
 //! Each server first gets all keys. Each minute then begins with a compaction that keeps the minute before. At the end the server
 //! is killed under load, and started again.
@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 use urd_benches::cargo;
-use urd_benches::cluster::{Cluster, Security};
+use urd_benches::cluster::{Cluster, Program, Security};
 use urd_benches::table::{Table, figure};
 use urd_benches::trial::{QUOTA, generate, server_flags};
 use urd_proto::etcdserverpb::{
@@ -25,6 +25,7 @@ use urd_tools::process;
 use urd_tools::report::Report;
 use urd_tools::runtime::Executor;
 
+const RELEASE: &str = "09a1923";
 const LOAD_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -39,11 +40,14 @@ const MEGABYTE: f64 = 1e6;
 #[command(name = "sustain")]
 struct Cli {
     /// The servers to measure
-    #[arg(long, value_delimiter = ',', default_value = "urd,etcd", value_parser = ["urd", "etcd"])]
+    #[arg(long, value_delimiter = ',', default_value = "urd,etcd", value_parser = ["urd", "release", "etcd"])]
     servers: Vec<String>,
     /// A built Urd [default: built from the working tree]
     #[arg(long)]
     urd: Option<PathBuf>,
+    /// A built earlier Urd [default: built from the last release]
+    #[arg(long)]
+    release: Option<PathBuf>,
     /// etcd: a path, or a name on the search path
     #[arg(long, default_value = "etcd")]
     etcd: PathBuf,
@@ -74,14 +78,20 @@ fn main() -> ExitCode {
 
 fn sustain(cli: &Cli) -> io::Result<()> {
     let (repository, target) = (cargo::repository(), cargo::target_directory());
+    let own = target.join("sustain");
     let build = || cargo::build(&repository, &target, "benchmark", "benchmark");
     let benchmark = cli.benchmark.clone().map_or_else(build, Ok)?;
     let program = |name: &String| match name.as_str() {
         "urd" => cargo::urd(cli.urd.as_deref()),
-        _ => cargo::etcd(&cli.etcd),
+        "etcd" => cargo::etcd(&cli.etcd),
+        _ => {
+            let build = || cargo::build_commit(&repository, &own, RELEASE);
+            let path = cli.release.clone().map_or_else(build, Ok)?;
+            Ok(Program::new("the release", path))
+        }
     };
     let programs = cli.servers.iter().map(program).collect::<io::Result<Vec<_>>>()?;
-    let root = cli.data_root.clone().unwrap_or_else(|| target.join("sustain"));
+    let root = cli.data_root.clone().unwrap_or_else(|| own.join("data"));
     let mut rates = Vec::new();
     for program in &programs {
         let cluster = Cluster::start(program, &root, 1, &[QUOTA], Security::Plain)?;
