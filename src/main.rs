@@ -1,13 +1,15 @@
 //! The binary `urd`: starts a member, or a proxy if the first argument is `gateway` or `grpc-proxy`, as in etcd. It also
-//! writes its manual pages and completion scripts.
+//! writes its manual pages and completion scripts. `docs/architecture.md` describes the crates and the path of a request.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use urd::server::carrier::{self, Carrier};
-use urd::{logging, proxy, server};
 use urd_base::{manual, output};
 use urd_config::{Config, Loaded};
+use urd_proxy as proxy;
+use urd_server as server;
+use urd_server::carrier::{self, Carrier};
+use urd_system::logging;
 
 /// The exit code if the configuration is invalid.
 const INVALID_FLAGS: u8 = 2;
@@ -22,7 +24,7 @@ fn main() -> ExitCode {
         return proxy::run(&arguments);
     }
     if manual::is_subcommand(&arguments) {
-        return manual::run(urd::command(), &arguments);
+        return manual::run(command(), &arguments);
     }
     if let Err(error) = carrier::become_etcd_if_child() {
         output::complain(format_args!("urd: {error}"));
@@ -46,6 +48,11 @@ fn main() -> ExitCode {
             ExitCode::from(INVALID_FLAGS)
         }
     }
+}
+
+/// The command line of the binary, for its manual pages and completion scripts.
+fn command() -> clap::Command {
+    manual::ManualCommand::add_to(urd_config::command().subcommands(proxy::commands()))
 }
 
 fn run(config: &Config, warnings: &[String], carrier: Option<Carrier>) -> ExitCode {

@@ -3,10 +3,10 @@
 //! Parsing requests is private to `net` and measured only with whole servers.
 
 use bytes::Bytes;
-use urd::rpc::Encoded;
 use urd_benches::micro::{Hash, Micro};
 use urd_proto::etcdserverpb::{PutResponse, RangeResponse, ResponseHeader};
 use urd_proto::mvccpb::KeyValue;
+use urd_rpc::Encoded;
 
 /// Bytes at both ends of a frame that go into the hash. Hashing all would cost more than the framing.
 const HEAD_HASHED_BYTES: usize = 16;

@@ -13,10 +13,10 @@ use bytes::Bytes;
 use prost::Message;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use urd_rpc::call::Call;
+use urd_rpc::method::Method;
 
 use super::v3::requests::is_heavy;
-use crate::rpc::call::Call;
-use crate::rpc::method::Method;
 
 const PERIOD: Duration = Duration::from_secs(5);
 /// After each multiple of this many samples in a [`PERIOD`], a shard doubles the interval between its samples.

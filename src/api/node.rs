@@ -16,16 +16,16 @@ use urd_base::traffic::PeerTraffic;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::ResponseHeader;
+use urd_rpc::Call;
+use urd_rpc::fair::Share;
+use urd_rpc::reply::{Reply, Respond};
 use urd_store::command::Kind;
 use urd_store::{HashKv, v2};
 
 use super::read::Read;
 use super::samples::Sample;
 use super::state::ShardState;
-use crate::api::member_report::Reported;
-use crate::fair::Share;
-use crate::rpc::Call;
-use crate::rpc::reply::{Reply, Respond};
+use crate::member_report::Reported;
 
 /// Access to the member's newest published state, and to the state that a shard's services share.
 pub trait State: Sized + 'static {

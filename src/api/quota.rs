@@ -17,11 +17,11 @@ use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, RequestOp, TxnRequest};
+use urd_rpc::reply::{Respond, callback};
 use urd_store::command::{Command, Kind};
 use urd_store::{View, v2};
 
-use crate::api::node::{Log, State};
-use crate::rpc::reply::{Respond, callback};
+use crate::node::{Log, State};
 
 /// Bytes that each put counts against the quota, in addition to the lengths of its key and its value.
 const KEY_COST: u64 = 256;

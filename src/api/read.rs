@@ -3,8 +3,7 @@
 use tokio::sync::oneshot;
 use urd_base::error::Unavailable;
 use urd_proto::etcdserverpb::{RangeRequest, TxnRequest};
-
-use crate::rpc::reply::Reply;
+use urd_rpc::reply::Reply;
 
 /// A linearizable read, which waits until this member has applied all writes that were acknowledged before the read began.
 pub enum Read {

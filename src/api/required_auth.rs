@@ -3,9 +3,10 @@
 //! Such a member enables authentication before it accepts clients, and refuses to disable it. It can still be disabled: by a
 //! member without the flag, or at the source of a migration, whose users this cluster copies.
 
-use crate::api::node::State;
-use crate::rpc::method::Method;
-use crate::rpc::status::{Code, Status};
+use urd_rpc::method::Method;
+use urd_rpc::status::{Code, Status};
+
+use crate::node::State;
 
 /// Why requests and probes fail.
 pub(super) const REASON: &str = "authentication is disabled, so a member with --initial-root-password-file serves no client. \

@@ -5,6 +5,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use urd_base::identity::Identity;
+use urd_rpc::cors::Origins;
+use urd_rpc::fair::Turns;
+use urd_rpc::slow::SlowCalls;
 
 use super::busiest::Sampler;
 use super::limits::Limits;
@@ -12,10 +15,7 @@ use super::scrubs::Scrubs;
 use super::v2::{hub as v2_hub, logins::Logins};
 use super::v3::watch::hub::Hub;
 use crate::auth::Authenticator;
-use crate::fair::Turns;
 use crate::migrate::Migration;
-use crate::rpc::cors::Origins;
-use crate::rpc::slow::SlowCalls;
 
 /// The state that all services of one shard share.
 pub struct ShardState {

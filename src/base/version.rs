@@ -6,7 +6,7 @@
 //! that members exchange: frames, entries, records of the store and files. A release understands all versions of its
 //! [`Range`].
 //!
-//! - **On a connection** two members use the highest version that both understand (`urd::peer::Transport`).
+//! - **On a connection** two members use the highest version that both understand (`urd_peer::Transport`).
 //! - **The cluster version** is one that all members understand. It is replicated: the store has it with the members
 //!   (the store's `Members::version`). The leader proposes an entry that raises it once all
 //!   members, learners included, understand a higher version (`raft::upgrade`). It never decreases. From that entry on, the

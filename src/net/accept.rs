@@ -3,13 +3,13 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use urd_rpc::{Scope, Service};
 use urd_runtime::{self as runtime, AcceptedTcpStream};
 
 use super::connection::serve;
 use super::connections::Connections;
 use super::descriptors;
 use super::listener::{Bound, Listener, ListenerOptions};
-use crate::rpc::{Scope, Service};
 
 /// Pause after `accept` has failed.
 const RETRY: Duration = Duration::from_millis(100);

@@ -10,6 +10,7 @@ use std::task::{Poll, ready};
 
 use urd_client::lookup;
 use urd_client::tls::{HANDSHAKE_RECORD, Identity};
+use urd_rpc::{Client, Scope, Service};
 use urd_runtime::TcpStream;
 
 use super::connections::{Connections, Open};
@@ -18,7 +19,6 @@ use super::listener::ListenerOptions;
 use super::sniff::{self, Protocol};
 use super::transport::{Stream, Transport};
 use super::{http1, http2};
-use crate::rpc::{Client, Scope, Service};
 
 /// Serves one connection until it ends. Must run on the executor that created `connections`.
 pub async fn serve<S: Service>(

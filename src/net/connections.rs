@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 
 use slab::Slab;
 use urd_base::limits;
+use urd_rpc::slow::{SlowCall, SlowCalls};
+use urd_rpc::waker::WakerSlot;
 use urd_runtime::{self as runtime, Timer};
 
 use super::control::Control;
@@ -20,8 +22,6 @@ use super::handshakes::Handshakes;
 use super::held_acks::HeldAcks;
 use super::options::{Options, SEND_BUFFER_BYTES, SEND_BUFFERS_KEPT};
 use super::statistics::{Statistics, add};
-use crate::rpc::slow::{SlowCall, SlowCalls};
-use crate::rpc::waker::WakerSlot;
 
 /// Sleep of a connection that has reached its per-poll limit of bytes or requests. Even the shortest sleep lets other tasks run
 /// and the executor check for I/O.

@@ -4,9 +4,10 @@ use std::cell::{Cell, RefCell};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use urd_rpc::fair::Level;
+
 use super::acks::Acks;
 use super::options::{Options, UNREAD_BYTES_MIN, UNREAD_TIMEOUT};
-use crate::fair::Level;
 
 /// The stage of a connection's life, which selects its timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

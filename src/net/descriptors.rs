@@ -6,8 +6,7 @@
 use std::os::fd::AsRawFd;
 
 use rustix::process::{Resource, getrlimit};
-
-use crate::rpc::Scope;
+use urd_rpc::Scope;
 
 /// Descriptors that clients must leave free, as in etcd. With a low limit they leave a quarter of it.
 const RESERVED: u64 = 150;

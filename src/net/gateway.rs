@@ -1,6 +1,6 @@
 //! Requests to the JSON gateway, over HTTP/1.1 and HTTP/2.
 //!
-//! [`rpc::gateway`](crate::rpc::gateway) translates them to calls. This module counts them like gRPC calls, and applies the
+//! [`rpc::gateway`](urd_rpc::gateway) translates them to calls. This module counts them like gRPC calls, and applies the
 //! deadline that the client sets with `grpc-timeout`.
 
 use std::net::SocketAddr;
@@ -14,18 +14,18 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use http::{HeaderMap, Request, Response};
 use urd_base::error::Unavailable;
+use urd_rpc::counters::{ClientVersion, Moment};
+use urd_rpc::fair::Held;
+use urd_rpc::gateway::{self, Backlog, Connection, Settings};
+use urd_rpc::layer::{Layer, Step};
+use urd_rpc::slow::SlowCall;
+use urd_rpc::status::DEADLINE_EXCEEDED;
+use urd_rpc::{Body, Call, Client, Code, Method, Pieces, Scope, Service, Status};
 use urd_runtime::Timer;
 
 use super::connections::Connections;
 use super::grpc;
 use super::statistics::add;
-use crate::fair::Held;
-use crate::rpc::counters::{ClientVersion, Moment};
-use crate::rpc::gateway::{self, Backlog, Connection, Settings};
-use crate::rpc::layer::{Layer, Step};
-use crate::rpc::slow::SlowCall;
-use crate::rpc::status::DEADLINE_EXCEEDED;
-use crate::rpc::{Body, Call, Client, Code, Method, Pieces, Scope, Service, Status};
 
 /// The JSON gateway's settings, if it is enabled on this listener and serves this HTTP method and path.
 pub(super) fn find<'a, S: Service>(

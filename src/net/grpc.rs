@@ -8,10 +8,10 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use urd_rpc::status::too_large;
+use urd_rpc::{Code, Encoded, Status};
 
 use super::gzip;
-use crate::rpc::status::too_large;
-use crate::rpc::{Code, Encoded, Status};
 
 /// Size of the head before each gRPC message: a compression flag and the message's length, big-endian.
 const HEAD_BYTES: usize = Encoded::HEAD_BYTES;

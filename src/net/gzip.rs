@@ -6,8 +6,7 @@ use bytes::{BufMut, Bytes};
 use flate2::Compression;
 use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
-
-use crate::rpc::{Code, Encoded, Status};
+use urd_rpc::{Code, Encoded, Status};
 
 /// Larger responses are sent uncompressed, which gRPC allows for each message: to compress them would delay the shard's
 /// other connections.

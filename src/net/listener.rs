@@ -15,11 +15,10 @@ use std::time::Duration;
 use rustix::io::Errno;
 use thiserror::Error;
 use urd_client::tls::Identity;
+use urd_rpc::Scope;
 use urd_runtime::tcp::{self, Sharing};
 use urd_runtime::unix::{self as socket, SocketFile};
 use urd_runtime::{self as runtime, AcceptedTcpStream, TcpListener};
-
-use crate::rpc::Scope;
 
 /// How the connections of one listener are served.
 #[derive(Clone, Debug)]

@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use urd_base::limits;
-
-use crate::fair::{Level, Memory};
+use urd_rpc::fair::{Level, Memory};
 
 /// Limits and timeouts from the configuration. [`Options::default`] has etcd's defaults.
 #[derive(Clone, Debug)]

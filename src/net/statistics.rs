@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::rpc::counters::{Calls, ClientVersion, MethodCounters, Moment};
-use crate::rpc::{Code, Method};
+use urd_rpc::counters::{Calls, ClientVersion, MethodCounters, Moment};
+use urd_rpc::{Code, Method};
 
 /// Counters of one shard. All but `open` and `calls_open` only grow.
 #[derive(Debug, Default)]

@@ -10,11 +10,11 @@ use urd_base::values;
 use urd_client::dns;
 use urd_client::tls::{self, CipherSuite, Names, Version};
 use urd_client::{Source, connect};
+use urd_net as net;
+use urd_rpc::Scope;
 
 use super::grpc::{GrpcProxy, OwnCertificate, Resolver, Settings};
 use super::tcp::{Endpoint, Gateway};
-use crate::net;
-use crate::rpc::Scope;
 
 /// Flags of `gateway start`.
 #[derive(Args)]

@@ -17,9 +17,8 @@ use tokio::runtime;
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
 use urd_runtime::tcp::{self, Sharing};
-
-use crate::system::resources::raise_limits;
-use crate::system::service_manager::ServiceManager;
+use urd_system::resources::raise_limits;
+use urd_system::service_manager::ServiceManager;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Idle time before the first TCP keepalive probe, and interval between probes, as in etcd's gateway.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::method::Method;
 use super::reply::Reply;
 use super::trace_parent::TraceParent;
-use crate::auth::Secret;
+use crate::Secret;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Client {
@@ -26,7 +26,7 @@ pub struct Client {
 
 impl Client {
     /// Copies this `Client` without its certificate's common name, which must not authenticate calls through a gateway.
-    pub(crate) fn without_common_name(self: &Rc<Self>) -> Rc<Self> {
+    pub fn without_common_name(self: &Rc<Self>) -> Rc<Self> {
         match self.common_name {
             Some(_) => Rc::new(Self { common_name: None, ..**self }),
             None => Rc::clone(self),

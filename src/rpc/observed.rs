@@ -3,6 +3,7 @@
 use super::layer::{Layer, Step};
 use super::reply::{Event, Reply};
 use super::status::Status;
+use crate::fair::Decoded;
 
 /// How a call has ended.
 #[derive(Clone, Copy, Debug)]
@@ -59,12 +60,17 @@ impl<O: Observer> Layer for Observed<O> {
     }
 }
 
+/// Lets a request's memory reservation be attached to its call, so that the memory is released when the call ends.
+impl Observer for Decoded {
+    fn ended(self, _: End<'_>) {}
+}
+
 #[cfg(test)]
 mod tests {
     use std::task::{Context, Poll};
 
     use super::*;
-    use crate::rpc::{Encoded, Proven, ReplyStream, Respond};
+    use crate::{Encoded, Proven, ReplyStream, Respond};
 
     /// The reply of connection 7, which has three requests.
     struct Seventh;

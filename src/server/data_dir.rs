@@ -33,6 +33,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
 use urd_config::{log_dir, state_dir};
+pub use urd_store::storage::CHECKPOINT_FILE;
 
 pub use self::error::DataDirError;
 pub(super) use self::error::{io_error, listed};
@@ -44,7 +45,6 @@ pub(super) use self::files::{
 pub(super) use self::identity::{IDENTITY, store as store_identity};
 pub use self::identity::{StoredIdentity, refuse_first_release};
 pub(super) use self::layout::{Layout, has_member};
-pub use urd_store::storage::CHECKPOINT_FILE;
 
 pub(super) const LOCK: &str = "LOCK";
 
@@ -280,7 +280,7 @@ mod tests {
         std::os::unix::fs::symlink("nowhere", &link).unwrap();
         for (path, wrong) in [(&file, &file), (&file.join("data"), &file), (&link, &link)] {
             match DataDir::open(path).unwrap_err() {
-                DataDirError::File(crate::system::FileError::NotADirectory(found)) => {
+                DataDirError::File(urd_system::FileError::NotADirectory(found)) => {
                     assert_eq!(found, *wrong)
                 }
                 other => panic!("{}: {other}", path.display()),
@@ -344,7 +344,7 @@ mod tests {
         assert!(is_empty());
         let missing = DataDir::open_read_only(&directory.path().join("missing"));
         assert!(
-            matches!(missing, Err(DataDirError::File(crate::system::FileError::Io { .. })))
+            matches!(missing, Err(DataDirError::File(urd_system::FileError::Io { .. })))
                 && is_empty()
         );
 

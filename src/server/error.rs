@@ -7,11 +7,11 @@ use urd_base::ids::MemberId;
 use urd_base::ownership;
 use urd_member::Failure;
 use urd_member::raft::Fatal;
+use urd_net::BindError;
+use urd_system::SystemError;
 
 use super::data_dir::DataDirError;
 use super::start::discovery::error::{DnsError, TokenError};
-use crate::net::BindError;
-use crate::system::SystemError;
 
 #[derive(Debug, Error)]
 pub enum RunError {
@@ -73,9 +73,9 @@ pub enum RunError {
     #[error("--require-empty-archive: {0}")]
     ArchiveNotEmpty(String),
     #[error(transparent)]
-    Tokens(#[from] crate::auth::KeyError),
+    Tokens(#[from] urd_api::auth::KeyError),
     #[error(transparent)]
-    RootPassword(#[from] crate::auth::PasswordFileError),
+    RootPassword(#[from] urd_api::auth::PasswordFileError),
     #[error("{source} (for {purpose})")]
     Listen {
         /// The flag that names the address which could not be bound.
@@ -121,7 +121,7 @@ pub enum RunError {
     #[error("write {path:?}: {source}")]
     Mark { path: std::path::PathBuf, source: io::Error },
     #[error(transparent)]
-    Audit(#[from] crate::audit::OpenError),
+    Audit(#[from] urd_monitoring::audit::OpenError),
     #[error(transparent)]
     Archive(#[from] urd_formats::archive::OpenError),
     #[error(transparent)]

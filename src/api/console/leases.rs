@@ -16,14 +16,14 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use serde_json::{Value, json};
 use urd_base::ids::LeaseId;
+use urd_rpc::responses;
+use urd_rpc::status::Code;
 use urd_store::View;
 
 use super::requests::number;
-use crate::api::http::user::{Rank, rank_of};
-use crate::api::node::Log;
-use crate::api::v3::migration;
-use crate::rpc::responses;
-use crate::rpc::status::Code;
+use crate::http::user::{Rank, rank_of};
+use crate::node::Log;
+use crate::v3::migration;
 
 const PAGE_LEASES: usize = 50;
 /// The keys of a lease are counted up to this number.

@@ -14,10 +14,10 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use urd_rpc::responses::{method_not_allowed, not_found, with_status, with_type};
 
 use super::node::{Log, Upkeep};
-use crate::api::http::paths::below;
-use crate::rpc::responses::{method_not_allowed, not_found, with_status, with_type};
+use crate::http::paths::below;
 
 /// The URL path of the console's page. The page's scripts and styles are served below this path.
 const PAGE: &str = "/console";

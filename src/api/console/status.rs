@@ -14,16 +14,16 @@ use http::{Request, Response, StatusCode};
 use serde_json::{Value, json};
 use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
+use urd_rpc::responses;
 
 use super::requests::number;
-use crate::api::busiest::Sampler;
-use crate::api::http::user::{Rank, rank_of};
-use crate::api::member_report::{MemberReport, UpkeepReport};
-use crate::api::node::{Log, State, Upkeep};
-use crate::api::samples::Sample;
-use crate::api::v2;
-use crate::api::v3::migration;
-use crate::rpc::responses;
+use crate::busiest::Sampler;
+use crate::http::user::{Rank, rank_of};
+use crate::member_report::{MemberReport, UpkeepReport};
+use crate::node::{Log, State, Upkeep};
+use crate::samples::Sample;
+use crate::v2;
+use crate::v3::migration;
 
 pub(super) async fn serve<N: Log + Upkeep>(
     node: &Rc<N>,

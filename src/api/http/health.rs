@@ -12,11 +12,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use urd_proto::etcdserverpb::AlarmType;
+use urd_rpc::responses::{TEXT, text, with_type};
 
-use crate::api::node::{Log, Upkeep, linearizable};
-use crate::api::required_auth;
-use crate::api::v3::migration;
-use crate::rpc::responses::{TEXT, text, with_type};
+use crate::node::{Log, Upkeep, linearizable};
+use crate::required_auth;
+use crate::v3::migration;
 
 /// A member is not ready while one of its shards has not run for this long, and not alive after the second time.
 const STOP_WHILE_READY_MAX: Duration = Duration::from_secs(2);

@@ -8,11 +8,11 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use serde_json::Value;
+use urd_rpc::responses::{method_not_allowed, text, with_status};
 
 use super::user::{Rank, known_rank};
-use crate::api::node::{Log, Upkeep, linearizable};
-use crate::api::{required_auth, v2, v3};
-use crate::rpc::responses::{method_not_allowed, text, with_status};
+use crate::node::{Log, Upkeep, linearizable};
+use crate::{required_auth, v2, v3};
 
 pub(super) const PATH: &str = "/config/local/log";
 
@@ -52,7 +52,7 @@ async fn is_root<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> bool {
 
 /// The field `level` of a JSON body, translated to Urd's names of log levels. `None` if the body has no such string.
 fn level(body: &[u8]) -> Option<String> {
-    crate::rpc::body::check_json_values(body).ok()?;
+    urd_rpc::body::check_json_values(body).ok()?;
     let body: Value = serde_json::from_slice(body).ok()?;
     let mut fields = body.as_object()?.iter();
     let (_, level) = fields.find(|(name, _)| name.eq_ignore_ascii_case("level"))?;

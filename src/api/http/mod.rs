@@ -3,7 +3,7 @@
 
 mod command_line;
 mod etcd_peers;
-pub(crate) mod health;
+pub mod health;
 mod log_level;
 mod pages;
 pub(super) mod paths;
@@ -17,14 +17,14 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use urd_base::error::Unavailable;
+use urd_rpc::body::Body;
+use urd_rpc::call::Client;
+use urd_rpc::responses::{self, not_found, text};
+use urd_rpc::scope::{APART, Scope};
+use urd_rpc::status::{Code, Status};
 
 use super::node::Node;
 use super::{console, required_auth, v2, v3};
-use crate::rpc::body::Body;
-use crate::rpc::call::Client;
-use crate::rpc::responses::{self, not_found, text};
-use crate::rpc::scope::{APART, Scope};
-use crate::rpc::status::{Code, Status};
 
 /// Answers a plain HTTP request. `scope` is the kind of listener that has received it, and decides which paths are served.
 pub async fn serve<N: Node>(

@@ -7,12 +7,12 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use urd_base::version::ETCD_VERSION;
+use urd_rpc::responses::{JSON, method_not_allowed, not_found, with_type};
 
 use super::command_line;
 use super::health::{self, Checks, Parameters};
 use super::paths::redirect;
-use crate::api::node::{Log, State, Upkeep};
-use crate::rpc::responses::{JSON, method_not_allowed, not_found, with_type};
+use crate::node::{Log, State, Upkeep};
 
 enum Page {
     Health,

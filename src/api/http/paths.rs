@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use urd_rpc::responses::{with_status, with_type};
 use urd_store::v2::Path;
-
-use crate::rpc::responses::{with_status, with_type};
 
 /// Removes empty segments from a URL's path, and resolves `.` and `..`. A trailing slash stays.
 pub fn clean(path: &str) -> String {

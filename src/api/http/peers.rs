@@ -5,11 +5,11 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use serde::Serialize;
+use urd_rpc::responses::{add_cluster, json, method_not_allowed, not_found};
 
 use super::pages;
 use super::paths::redirect;
-use crate::api::node::{Log, State, Upkeep};
-use crate::rpc::responses::{add_cluster, json, method_not_allowed, not_found};
+use crate::node::{Log, State, Upkeep};
 
 /// A member in the JSON of `/members`. Names and order of the fields are etcd's.
 #[derive(Serialize)]

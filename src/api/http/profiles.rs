@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
+use urd_rpc::responses::{text, with_type};
 
 use super::command_line;
 use super::paths::below;
 use crate::profile;
-use crate::rpc::responses::{text, with_type};
 
 const ROOT: &str = "/debug/pprof";
 /// Duration of a CPU profile if the request names none: Go's default.

@@ -6,13 +6,13 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use urd_base::error::Unavailable;
+use urd_rpc::body::Body;
+use urd_rpc::call::{Call, Client};
+use urd_rpc::responses::{TEXT, not_found, text, with_type};
+use urd_rpc::scope::Scope;
+use urd_rpc::service::Service;
 
 use super::pages::is_monitoring;
-use crate::rpc::body::Body;
-use crate::rpc::call::{Call, Client};
-use crate::rpc::responses::{TEXT, not_found, text, with_type};
-use crate::rpc::scope::Scope;
-use crate::rpc::service::Service;
 
 /// The reason in a failed probe while the member repairs its files.
 pub const REPAIRING: &str = "the member repairs its files";

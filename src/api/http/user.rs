@@ -7,17 +7,17 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{Request, header};
+use urd_rpc::Secret;
+use urd_rpc::call::{Client, Credentials};
+use urd_rpc::status::Status;
 use urd_store::auth::User;
 
-use crate::api::node::{Log, Tasks, linearizable};
-use crate::api::{required_auth, v3};
-use crate::auth::Secret;
-use crate::rpc::call::{Client, Credentials};
-use crate::rpc::status::Status;
+use crate::node::{Log, Tasks, linearizable};
+use crate::{required_auth, v3};
 
 /// Authenticates an HTTP request by password, token, or else client certificate. Returns the user's name and password hash, or
 /// `None` if the credentials are missing or wrong.
-pub(in crate::api) async fn identify<N: Log>(
+pub(crate) async fn identify<N: Log>(
     node: &Rc<N>,
     client: &Rc<Client>,
     request: &Request<Bytes>,
@@ -52,7 +52,7 @@ pub(in crate::api) async fn identify<N: Log>(
 
 /// How much information about the cluster an HTTP caller may see, from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::api) enum Rank {
+pub(crate) enum Rank {
     /// The caller has no valid token, and sees only public information such as the metrics.
     Nobody,
     /// An authenticated user without the role `root`, who may see the members and alarms.
@@ -62,7 +62,7 @@ pub(in crate::api) enum Rank {
 }
 
 /// The access level of the user whose token is in the request's `Authorization` header.
-pub(in crate::api) async fn rank_of<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> Rank {
+pub(crate) async fn rank_of<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> Rank {
     if v3::migration::is_closed(&**node) || required_auth::is_unmet(&**node) {
         return Rank::Nobody;
     }
@@ -96,7 +96,7 @@ pub(super) fn known_rank<N: Tasks>(node: &N, request: &Request<Bytes>) -> Rank {
 }
 
 /// The name and password in the value of an `Authorization: Basic` header. `None` for another scheme or a malformed value.
-pub(in crate::api) fn basic(value: &[u8]) -> Option<(String, Vec<u8>)> {
+pub(crate) fn basic(value: &[u8]) -> Option<(String, Vec<u8>)> {
     const SCHEME: &[u8] = b"Basic ";
     let (scheme, encoded) = value.split_at_checked(SCHEME.len())?;
     if !scheme.eq_ignore_ascii_case(SCHEME) {

@@ -12,16 +12,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use urd_base::version::Feature;
+use urd_rpc::call::Client;
+use urd_rpc::status::Status;
 use urd_store::View;
 use urd_store::auth::ROOT;
 
 use super::auth::access;
 use super::refusal::{Refusal, refusal};
-use crate::api::http::user::identify;
-use crate::api::limits::Limits;
-use crate::api::node::{Log, Tasks, linearizable};
-use crate::rpc::call::Client;
-use crate::rpc::status::Status;
+use crate::http::user::identify;
+use crate::limits::Limits;
+use crate::node::{Log, Tasks, linearizable};
 
 /// Error text of a denied request.
 pub(super) const NEEDS_ROOT: &str = "Insufficient credentials: authentication is enabled, so the v2 API needs a v3 user \

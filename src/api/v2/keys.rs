@@ -9,6 +9,12 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::limits;
 use urd_member::published::Published;
+use urd_rpc::Status;
+use urd_rpc::body::Body;
+use urd_rpc::fair::{Held, Share};
+use urd_rpc::reply::response_to;
+use urd_rpc::responses::{self, JSON};
+use urd_rpc::status::REQUEST_TOO_LARGE;
 use urd_store::v2::{Action, Error, ErrorCode, Event, Listing, Path, V2Request};
 
 use super::auth::access;
@@ -17,14 +23,8 @@ use super::json;
 use super::parameters::{Parameters, error_of};
 use super::refusal::INSUFFICIENT;
 use super::watch::Watch;
-use crate::api::node::{Log, Tasks, Watching, lend, linearizable, next_turn};
-use crate::api::quota;
-use crate::fair::{Held, Share};
-use crate::rpc::Status;
-use crate::rpc::body::Body;
-use crate::rpc::reply::response_to;
-use crate::rpc::responses::{self, JSON};
-use crate::rpc::status::REQUEST_TOO_LARGE;
+use crate::node::{Log, Tasks, Watching, lend, linearizable, next_turn};
+use crate::quota;
 
 /// Size above which the JSON of a v2 directory listing is encoded on another thread, so that it does not block the shard.
 const V2_JSON_ASIDE_BYTES: usize = 256 * 1024;

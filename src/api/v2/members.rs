@@ -12,17 +12,17 @@ use urd_base::url;
 use urd_proto::etcdserverpb::{
     Member, MemberAddResponse, MemberRemoveRequest, MemberUpdateRequest,
 };
+use urd_rpc::encoded::Encoded;
+use urd_rpc::reply::response_to;
+use urd_rpc::responses;
+use urd_rpc::status::{REQUEST_TOO_LARGE, Status};
 use urd_store::command::{BatchBuilder, Command, Kind, MemberAdd};
 
 use super::auth::access;
 use super::guard::Admission;
 use super::refusal::{Outcome, Refusal, finish, refusal};
 use super::{form, json};
-use crate::api::node::{Log, State};
-use crate::rpc::encoded::Encoded;
-use crate::rpc::reply::response_to;
-use crate::rpc::responses;
-use crate::rpc::status::{REQUEST_TOO_LARGE, Status};
+use crate::node::{Log, State};
 
 /// Answers a request to `/v2/members`. `rest` is the path after that prefix.
 pub(super) async fn serve<N: Log>(
@@ -171,7 +171,7 @@ fn peer_urls(request: &Request<Bytes>) -> Result<Vec<String>, Refusal> {
 /// The field `peerURLs` of a body. As in Go, the case of its name does not matter.
 fn listed(body: &[u8]) -> Result<Vec<String>, String> {
     use serde_json::Value;
-    crate::rpc::body::check_json_values(body)?;
+    urd_rpc::body::check_json_values(body)?;
     let body: Value = serde_json::from_slice(body).map_err(|error| match error.is_eof() {
         true => "unexpected end of JSON input".to_owned(),
         false => format!("the body is not valid JSON: {error}"),

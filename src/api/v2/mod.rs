@@ -12,7 +12,7 @@
 mod auth;
 mod form;
 mod guard;
-pub(crate) mod hub;
+pub mod hub;
 mod json;
 mod keys;
 pub mod logins;
@@ -24,22 +24,21 @@ mod watch;
 
 use std::rc::Rc;
 
-use bytes::Bytes;
-use http::{Request, Response, StatusCode};
-
-pub(crate) use auth::access::ProvenUser;
+pub use auth::access::ProvenUser;
 pub(super) use auth::access::is_root;
+use bytes::Bytes;
 pub use guard::is_open_to_guests;
+use http::{Request, Response, StatusCode};
 pub use hub::Tally;
+use urd_rpc::body::Body;
+use urd_rpc::call::Client;
+use urd_rpc::responses;
 pub use watch::deliver_events;
 
 use self::guard::Part;
 use self::refusal::Refusal;
 use super::http::paths::{below, clean, redirect_to};
 use super::node::Node;
-use crate::rpc::body::Body;
-use crate::rpc::call::Client;
-use crate::rpc::responses;
 
 /// Whether a path is `/v2` or below it.
 #[must_use]

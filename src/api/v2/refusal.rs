@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use urd_base::ids::ClusterId;
+use urd_rpc::responses;
 
 use super::json;
-use crate::rpc::responses;
 
 pub(super) type Outcome = Result<Response<Bytes>, Refusal>;
 

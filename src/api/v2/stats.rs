@@ -12,11 +12,11 @@ use http::{Response, StatusCode};
 use urd_base::go::GoDuration;
 use urd_base::rfc3339::Time;
 use urd_base::traffic::RoundTrips;
+use urd_rpc::responses;
 use urd_store::v2::Counts;
 
 use super::json;
-use crate::api::node::{Leader, State, Upkeep};
-use crate::rpc::responses;
+use crate::node::{Leader, State, Upkeep};
 
 /// Answers `/v2/stats/self`: this member's raft state, its leader, and its counts of appends.
 pub(super) fn own<N: Leader + Upkeep>(node: &N) -> Response<Bytes> {

@@ -10,13 +10,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use urd_rpc::body::Pieces;
 use urd_store::v2::{Error, EventSearch, Interest, Path};
 
 use super::guard::Admission;
 use super::hub::Missed;
 use super::json;
-use crate::api::node::{State, Tasks, Watching};
-use crate::rpc::body::Pieces;
+use crate::node::{State, Tasks, Watching};
 
 /// Most events of the v2 history that a watch searches before it yields to other tasks.
 const EVENTS_PER_SLICE: usize = 1024;

@@ -15,18 +15,19 @@ use urd_base::error::Rejected;
 use urd_base::limits;
 use urd_proto::etcdserverpb::AlarmRequest;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
+use urd_rpc::Secret;
+use urd_rpc::call::{Call, Client, Credentials};
+use urd_rpc::layer::{Layer, Step};
+use urd_rpc::method::Method;
+use urd_rpc::reply::{Event, Proven, Reply};
+use urd_rpc::status::{Code, Status};
 use urd_store::auth::{Auth, Caller};
 
 use super::kv;
 use super::requests::{decode, is_heavy};
-use crate::api::node::{Node, Serve, Tasks, linearizable};
-use crate::api::required_auth;
-use crate::auth::{Now, Proof, Secret};
-use crate::rpc::call::{Call, Client, Credentials};
-use crate::rpc::layer::{Layer, Step};
-use crate::rpc::method::Method;
-use crate::rpc::reply::{Event, Proven, Reply};
-use crate::rpc::status::{Code, Status};
+use crate::auth::{Now, Proof};
+use crate::node::{Node, Serve, Tasks, linearizable};
+use crate::required_auth;
 
 /// A user's name is cut to this many bytes in the log line about a rejected request.
 const LOGGED_NAME_BYTES: usize = 64;
@@ -206,7 +207,7 @@ fn caller(proof: Proof, auth: &Auth) -> Result<Option<Caller>, Rejected> {
 
 /// The user that `credentials` authenticate; `Ok(None)` without a token or a certificate. Does not wait for a newly issued token
 /// to reach this shard.
-pub(in crate::api) fn identify<N: Tasks>(
+pub(crate) fn identify<N: Tasks>(
     node: &N,
     auth: &Auth,
     credentials: &Credentials,

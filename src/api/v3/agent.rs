@@ -15,16 +15,16 @@ use prost::Message;
 use urd_base::error::{Rejected, Unavailable};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use urd_rpc::call::{Call, Credentials};
+use urd_rpc::encoded::Encoded;
+use urd_rpc::method::Method;
+use urd_rpc::reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond, unless_cancelled};
+use urd_rpc::status::{Code, Status};
 use urd_store::auth::Caller;
 
 use super::access;
 use super::requests::decode;
-use crate::api::node::{Node, after};
-use crate::rpc::call::{Call, Credentials};
-use crate::rpc::encoded::Encoded;
-use crate::rpc::method::Method;
-use crate::rpc::reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond, unless_cancelled};
-use crate::rpc::status::{Code, Status};
+use crate::node::{Node, after};
 
 /// Most bytes of a large response that a lock or an election takes at a time from a service that it has called.
 const PART_BYTES_MAX: usize = 256 * 1024;

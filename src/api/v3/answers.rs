@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::ResponseHeader;
+use urd_rpc::encoded::Encoded;
+use urd_rpc::reply::{Reply, Respond};
+use urd_rpc::status::CANCELLED;
 use urd_store::{Outcome, Response};
 
-use crate::api::node::{State, Tasks};
-use crate::rpc::encoded::Encoded;
-use crate::rpc::reply::{Reply, Respond};
-use crate::rpc::status::CANCELLED;
+use crate::node::{State, Tasks};
 
 /// Sends the outcome of an applied request to its client, with cluster id, member id and term in the response header.
 pub fn answer<N: State>(

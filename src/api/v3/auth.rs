@@ -19,19 +19,20 @@ use urd_proto::etcdserverpb::{
     AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserGetRequest, AuthUserGetResponse,
     AuthUserListResponse, AuthenticateRequest, AuthenticateResponse, ResponseHeader,
 };
+use urd_rpc::Secret;
+use urd_rpc::call::Credentials;
+use urd_rpc::encoded::Encoded;
+use urd_rpc::method::Method;
+use urd_rpc::reply::{Reply, response_to};
+use urd_rpc::status::{Code, REQUEST_TOO_LARGE, Status};
 use urd_store::auth::{Auth, AuthRequest, Authenticate, Caller, User};
 use urd_store::command::Kind;
 
 use super::access;
 use super::requests::decode;
 use super::waits::await_feature;
-use crate::api::node::{Log, Tasks, linearizable};
-use crate::auth::{Passwords, Secret, Tokens, new_token};
-use crate::rpc::call::Credentials;
-use crate::rpc::encoded::Encoded;
-use crate::rpc::method::Method;
-use crate::rpc::reply::{Reply, response_to};
-use crate::rpc::status::{Code, REQUEST_TOO_LARGE, Status};
+use crate::auth::{Passwords, Tokens, new_token};
+use crate::node::{Log, Tasks, linearizable};
 
 /// Most attempts of one login. A login starts again if users or roles change meanwhile.
 const LOGIN_ATTEMPTS: usize = 16;
@@ -149,7 +150,7 @@ fn role(
 }
 
 /// Encodes a change of users and roles for the log.
-pub(crate) async fn encode<N: Tasks>(node: &Rc<N>, request: &AuthRequest) -> Result<Bytes, Status> {
+pub async fn encode<N: Tasks>(node: &Rc<N>, request: &AuthRequest) -> Result<Bytes, Status> {
     await_feature(node, Feature::Authentication, "users and roles").await?;
     let mut message = BytesMut::with_capacity(request.encoded_len());
     request.encode(&mut message);
@@ -160,7 +161,7 @@ pub(crate) async fn encode<N: Tasks>(node: &Rc<N>, request: &AuthRequest) -> Res
 }
 
 /// Hashes a password with bcrypt, and encodes the hash in base64, the form that raft entries have.
-pub(crate) async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, Status> {
+pub async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, Status> {
     let authenticator = &node.state().authenticator;
     if password.len() > Passwords::BYTES_MAX {
         let text = format!("bcrypt: password length exceeds {} bytes", Passwords::BYTES_MAX);
@@ -269,7 +270,7 @@ async fn login<N: Log>(
 }
 
 /// Whether `password` matches the user's bcrypt hash. Compares on another thread, unless the shard has verified it lately.
-pub(in crate::api) async fn is_password<N: Tasks>(
+pub(crate) async fn is_password<N: Tasks>(
     node: &Rc<N>,
     user: &User,
     password: &Secret<Bytes>,

@@ -16,17 +16,17 @@ use urd_base::version::Feature;
 use urd_proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberListResponse, MemberUpdateRequest,
 };
+use urd_rpc::encoded::Encoded;
+use urd_rpc::reply::Reply;
+use urd_rpc::status::{Code, Status};
 use urd_store::command::{BatchBuilder, Command, Kind, MemberAdd};
 use urd_store::members::Members;
 
 use super::kv::check_size;
 use super::requests::decode;
 use super::waits::await_feature;
-use crate::api::node::{Log, State};
-use crate::api::read::Read;
-use crate::rpc::encoded::Encoded;
-use crate::rpc::reply::Reply;
-use crate::rpc::status::{Code, Status};
+use crate::node::{Log, State};
+use crate::read::Read;
 
 /// The error for a request that asks for automatic promotion, but adds the member as a voter.
 const NO_LEARNER: Status = Status {

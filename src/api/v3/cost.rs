@@ -12,15 +12,15 @@ use urd_base::limits::PROXIED_TXN_ITEMS_MAX;
 use urd_base::version::Feature;
 use urd_proto::etcdserverpb::TxnRequest;
 use urd_proto::txn::{self, Census};
+use urd_rpc::call::Call;
+use urd_rpc::fair::{Decoded, Memory};
+use urd_rpc::method::Method;
+use urd_rpc::observed::Observer;
+use urd_rpc::status::{Code, Status};
 use urd_store as store;
 
 use super::requests::{LIGHT_BYTES_MAX, LIGHT_REQUEST_ITEMS_MAX, decode_txn, is_heavy, malformed};
-use crate::api::node::State;
-use crate::fair::{Decoded, Memory};
-use crate::rpc::call::Call;
-use crate::rpc::method::Method;
-use crate::rpc::observed::{End, Observer};
-use crate::rpc::status::{Code, Status};
+use crate::node::State;
 
 /// Bytes reserved for each operation or compare of a transaction: its decoded form, its response, and spare list capacity.
 const REQUEST_ITEM_BYTES: usize = 512;
@@ -90,11 +90,6 @@ fn too_many_items(items: usize, items_max: usize, bound: &str) -> Status {
         "etcdserver: the transaction has {items} operations and compares in all, and {bound} allows {items_max}"
     );
     Status::new(Code::ResourceExhausted, text)
-}
-
-/// Lets a transaction's memory reservation be attached to its call, so that the memory is released when the call ends.
-impl Observer for Decoded {
-    fn ended(self, _: End<'_>) {}
 }
 
 /// Decodes a transaction in the gRPC proxy, which does not know the cluster's `--max-txn-ops`.

@@ -12,14 +12,14 @@ use urd_base::error::Rejected;
 use urd_base::version::Feature;
 use urd_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use urd_proto::etcdserverpb::{DowngradeRequest, DowngradeResponse};
+use urd_rpc::encoded::Encoded;
+use urd_rpc::reply::Reply;
+use urd_rpc::status::{Code, DOWNGRADE_TARGET, DOWNGRADE_VERSION_FORMAT, Status};
 use urd_store::command::{Downgrade, Kind};
 
 use super::requests::decode;
 use super::waits::await_feature;
-use crate::api::node::{Log, linearizable};
-use crate::rpc::encoded::Encoded;
-use crate::rpc::reply::Reply;
-use crate::rpc::status::{Code, DOWNGRADE_TARGET, DOWNGRADE_VERSION_FORMAT, Status};
+use crate::node::{Log, linearizable};
 
 pub fn downgrade<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let (working, message) = (Rc::clone(node), message.clone());

@@ -19,6 +19,10 @@ use urd_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
+use urd_rpc::encoded::Encoded;
+use urd_rpc::method::Method;
+use urd_rpc::reply::Reply;
+use urd_rpc::status::{Code, Status};
 
 use super::agent::{Agent, Watching};
 use super::lock::{lock, unlock};
@@ -27,11 +31,7 @@ use super::queue::{
 };
 use super::requests::decode;
 use super::waits::end_without_leader;
-use crate::api::node::{Node, after};
-use crate::rpc::encoded::Encoded;
-use crate::rpc::method::Method;
-use crate::rpc::reply::Reply;
-use crate::rpc::status::{Code, Status};
+use crate::node::{Node, after};
 
 /// Serves the methods of locks, and those of elections except [`observe`].
 pub(super) fn call<N: Node>(

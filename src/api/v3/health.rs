@@ -12,13 +12,13 @@ use urd_proto::grpc_health_v1::health_check_response::ServingStatus;
 use urd_proto::grpc_health_v1::{
     HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse,
 };
+use urd_rpc::encoded::Encoded;
+use urd_rpc::reply::Reply;
+use urd_rpc::status::{Code, Status};
 
 use super::requests::decode;
-use crate::api::node::{State, Tasks, after};
-use crate::api::required_auth;
-use crate::rpc::encoded::Encoded;
-use crate::rpc::reply::Reply;
-use crate::rpc::status::{Code, Status};
+use crate::node::{State, Tasks, after};
+use crate::required_auth;
 
 /// Interval at which a health watch checks whether authentication is enabled, on a member that requires it.
 const AUTH_INTERVAL: Duration = Duration::from_secs(1);

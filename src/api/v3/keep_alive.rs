@@ -16,19 +16,19 @@ use urd_base::ids::LeaseId;
 use urd_base::limits;
 use urd_member::lease_request::LeaseResponse;
 use urd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use urd_rpc::call::Credentials;
+use urd_rpc::encoded::Encoded;
+use urd_rpc::method::Method;
+use urd_rpc::reply::{Reply, ReplyStream};
+use urd_rpc::status::Status;
 use urd_store::View;
 
 use super::access;
 use super::migration::renewal;
 use super::requests::decode;
 use super::waits::end_without_leader;
-use crate::api::node::{Leader, after};
-use crate::api::required_auth;
-use crate::rpc::call::Credentials;
-use crate::rpc::encoded::Encoded;
-use crate::rpc::method::Method;
-use crate::rpc::reply::{Reply, ReplyStream};
-use crate::rpc::status::Status;
+use crate::node::{Leader, after};
+use crate::required_auth;
 
 /// Keep-alives that a stream handles before other tasks run.
 const KEEP_ALIVES_PER_PASS: usize = 256;

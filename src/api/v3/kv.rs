@@ -16,6 +16,13 @@ use urd_base::limits;
 use urd_base::version::Feature;
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::{CompactionRequest, RangeRequest, RangeResponse};
+use urd_rpc::encoded::Encoded;
+use urd_rpc::fair::{Credit, Held, Level};
+use urd_rpc::method::Method;
+use urd_rpc::observed::{End, Observer};
+use urd_rpc::reply::{Reply, callback_for};
+use urd_rpc::slow::Details;
+use urd_rpc::status::{Code, REQUEST_TOO_LARGE, Status};
 use urd_store::command::Kind;
 use urd_store::{
     self as store, Begun, LargeRead, RangeScan, RangeTail, Step, View, compressed, validate,
@@ -24,16 +31,9 @@ use urd_store::{
 use super::answers::answer_later;
 use super::large::{self, Origin};
 use super::requests::{decode, decode_txn, decode_valid};
-use crate::api::node::{Log, Measured, State, Tasks, Upkeep, lend};
-use crate::api::quota;
-use crate::api::read::Read;
-use crate::fair::{Credit, Held, Level};
-use crate::rpc::encoded::Encoded;
-use crate::rpc::method::Method;
-use crate::rpc::observed::{End, Observer};
-use crate::rpc::reply::{Reply, callback_for};
-use crate::rpc::slow::Details;
-use crate::rpc::status::{Code, REQUEST_TOO_LARGE, Status};
+use crate::node::{Log, Measured, State, Tasks, Upkeep, lend};
+use crate::quota;
+use crate::read::Read;
 
 /// Initial capacity of the buffer for a range's response.
 const RANGE_FIRST_BYTES: usize = 512;

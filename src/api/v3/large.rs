@@ -12,13 +12,13 @@ use std::time::Instant;
 use futures_lite::FutureExt;
 use urd_base::limits;
 use urd_proto::etcdserverpb::ResponseHeader;
+use urd_rpc::fair::{Credit, Held, Share};
+use urd_rpc::reply::{Reply, ReplyStream};
+use urd_rpc::slow::Details;
+use urd_rpc::status::{CANCELLED, Code, Status};
 use urd_store::{LargeRead, Message};
 
-use crate::api::node::{Tasks, lend};
-use crate::fair::{Credit, Held, Share};
-use crate::rpc::reply::{Reply, ReplyStream};
-use crate::rpc::slow::Details;
-use crate::rpc::status::{CANCELLED, Code, Status};
+use crate::node::{Tasks, lend};
 
 /// Bytes of key-values that one step counts to find a large response's size. Twice an encoding step, because counting is faster.
 const MEASURE_BYTES: usize = 2 * limits::RANGE_SLICE_BYTES;

@@ -14,17 +14,17 @@ use urd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use urd_rpc::encoded::Encoded;
+use urd_rpc::reply::{Reply, callback_for};
+use urd_rpc::status::{CANCELLED, Code, Status};
 use urd_store::command::Kind;
 use urd_store::lease::Lease;
 use urd_store::{View, validate};
 
 use super::migration::hold;
 use super::requests::{decode, decode_valid};
-use crate::api::node::{Leader, Tasks, lend, linearizable, next_turn};
-use crate::api::quota;
-use crate::rpc::encoded::Encoded;
-use crate::rpc::reply::{Reply, callback_for};
-use crate::rpc::status::{CANCELLED, Code, Status};
+use crate::node::{Leader, Tasks, lend, linearizable, next_turn};
+use crate::quota;
 
 /// The TTL that `LeaseTimeToLive` reports for a lease that does not exist.
 const NO_TTL: i64 = -1;

@@ -3,15 +3,15 @@
 use bytes::Bytes;
 use urd_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
 use urd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use urd_rpc::encoded::Encoded;
+use urd_rpc::method::Method;
+use urd_rpc::reply::Reply;
+use urd_rpc::status::{Code, Status};
 
 use super::agent::Agent;
 use super::queue::QueueKey;
 use super::requests::decode;
-use crate::api::node::Node;
-use crate::rpc::encoded::Encoded;
-use crate::rpc::method::Method;
-use crate::rpc::reply::Reply;
-use crate::rpc::status::{Code, Status};
+use crate::node::Node;
 
 /// `Lock`. The response comes when the caller has the lock.
 pub(super) async fn lock<N: Node>(

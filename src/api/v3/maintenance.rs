@@ -16,17 +16,17 @@ use urd_proto::etcdserverpb::{
     MoveLeaderResponse, StatusRequest, StatusResponse,
 };
 use urd_proto::urdpb::{ScrubRequest, ScrubResponse};
+use urd_rpc::encoded::Encoded;
+use urd_rpc::fair::Share;
+use urd_rpc::method::Method;
+use urd_rpc::reply::{Reply, unless_cancelled};
+use urd_rpc::status::{CANCELLED, Status};
 use urd_store::command::Kind;
 use urd_store::{HashScan, TreeHash};
 
 use super::requests::decode;
-use crate::api::node::{Leader, Log, Measured, Node, State, Tasks, Upkeep, lend, linearizable};
-use crate::api::scrubs::ScrubState;
-use crate::fair::Share;
-use crate::rpc::encoded::Encoded;
-use crate::rpc::method::Method;
-use crate::rpc::reply::{Reply, unless_cancelled};
-use crate::rpc::status::{CANCELLED, Status};
+use crate::node::{Leader, Log, Measured, Node, State, Tasks, Upkeep, lend, linearizable};
+use crate::scrubs::ScrubState;
 
 /// Interval at which a call checks whether its defragmentation has ended.
 const DEFRAGMENTED_INTERVAL: Duration = Duration::from_millis(10);

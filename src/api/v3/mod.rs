@@ -3,9 +3,9 @@
 mod access;
 mod agent;
 pub mod answers;
-pub(crate) mod auth;
+pub mod auth;
 pub(crate) mod cluster;
-pub(crate) mod cost;
+pub mod cost;
 pub(crate) mod downgrade;
 pub(crate) mod election;
 pub(crate) mod health;
@@ -15,10 +15,10 @@ mod large;
 pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod maintenance;
-pub(crate) mod migration;
+pub mod migration;
 mod queue;
-pub(crate) mod reflection;
-pub(crate) mod requests;
+pub mod reflection;
+pub mod requests;
 mod snapshot;
 pub mod txn;
 mod waits;
@@ -29,18 +29,17 @@ use std::rc::Rc;
 use urd_base::error::Unavailable;
 use urd_base::version::Feature;
 use urd_proto::etcdserverpb::RangeRequest;
+use urd_rpc::call::Call;
+use urd_rpc::method::Method;
+use urd_rpc::reply::Reply;
 
+pub(super) use self::access::identify;
 use self::agent::{Agent, Routes};
 use self::requests::decode;
 use self::waits::await_feature;
 use super::node::{Node, Upkeep};
 use super::read::Read;
 use super::required_auth;
-use crate::rpc::call::Call;
-use crate::rpc::method::Method;
-use crate::rpc::reply::Reply;
-
-pub(super) use self::access::identify;
 
 /// Starts a call. The response goes to `call.reply`, now or later.
 pub fn dispatch<N: Node>(node: &Rc<N>, call: Call) {

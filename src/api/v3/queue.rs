@@ -18,12 +18,12 @@ use urd_proto::etcdserverpb::{
     WatchCreateRequest,
 };
 use urd_proto::mvccpb::KeyValue;
+use urd_rpc::method::Method;
+use urd_rpc::reply::Reply;
+use urd_rpc::status::{CANCELLED, Status};
 
 use super::agent::Agent;
-use crate::api::node::Node;
-use crate::rpc::method::Method;
-use crate::rpc::reply::Reply;
-use crate::rpc::status::{CANCELLED, Status};
+use crate::node::Node;
 
 /// TTL in seconds of the lease that is granted for a lock or election request without one. That lease is not renewed.
 const LEASE_TTL: i64 = 60;

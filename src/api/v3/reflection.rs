@@ -17,12 +17,12 @@ use urd_proto::grpc_reflection_v1::{
     ErrorResponse, ExtensionNumberResponse, FileDescriptorResponse, ListServiceResponse,
     ServerReflectionRequest, ServerReflectionResponse, ServiceResponse,
 };
+use urd_rpc::encoded::Encoded;
+use urd_rpc::reply::ReplyStream;
+use urd_rpc::status::{Code, Status};
 
 use super::requests::decode;
-use crate::api::node::after;
-use crate::rpc::encoded::Encoded;
-use crate::rpc::reply::ReplyStream;
-use crate::rpc::status::{Code, Status};
+use crate::node::after;
 
 /// Largest reflection request, which has only a name or two. The response repeats the request, so this also bounds the response.
 const REQUEST_BYTES_MAX: usize = 4096;
@@ -161,9 +161,9 @@ fn respond(message: &Bytes) -> Result<ServerReflectionResponse, Status> {
 #[cfg(test)]
 mod tests {
     use prost::Message;
+    use urd_rpc::method::Method;
 
     use super::*;
-    use crate::rpc::method::Method;
 
     fn ask(wanted: MessageRequest) -> Result<MessageResponse, Status> {
         let request =

@@ -3,12 +3,11 @@
 use urd_base::error::Rejected;
 use urd_proto::etcdserverpb::TxnRequest;
 use urd_proto::txn::{self, Census};
-
-use crate::rpc::method::Method;
-use crate::rpc::status::{Code, Status};
+use urd_rpc::method::Method;
+use urd_rpc::status::{Code, Status};
 
 /// Decodes a request other than a transaction.
-pub(crate) fn decode<M: prost::Message + Default>(message: &bytes::Bytes) -> Result<M, Status> {
+pub fn decode<M: prost::Message + Default>(message: &bytes::Bytes) -> Result<M, Status> {
     M::decode(message.clone()).map_err(malformed)
 }
 

@@ -14,14 +14,14 @@ use urd_base::error::Unavailable;
 use urd_base::limits::SNAPSHOT_STALL_MAX;
 use urd_formats::etcd::export::{Export, Plan, STORAGE_VERSION};
 use urd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use urd_rpc::encoded::Encoded;
+use urd_rpc::fair::Share;
+use urd_rpc::reply::{Cancelled, Reply, ReplyStream};
+use urd_rpc::status::{CANCELLED, Code, Status};
 use urd_store::mirror::Phase;
 
 use super::requests::decode;
-use crate::api::node::{Tasks, Upkeep, after, lend};
-use crate::fair::Share;
-use crate::rpc::encoded::Encoded;
-use crate::rpc::reply::{Cancelled, Reply, ReplyStream};
-use crate::rpc::status::{CANCELLED, Code, Status};
+use crate::node::{Tasks, Upkeep, after, lend};
 
 /// Number of records that the export for `Maintenance.Snapshot` reads in one step. Its thread does other work between steps.
 const SNAPSHOT_STEP_RECORDS: usize = 20_000;

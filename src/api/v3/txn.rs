@@ -11,16 +11,16 @@ use urd_base::error::{Rejected, Unavailable};
 use urd_base::limits::RANGE_SLICE_BYTES;
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::TxnRequest;
+use urd_rpc::fair::Held;
+use urd_rpc::reply::{Event, Reply};
+use urd_rpc::slow::Details;
+use urd_rpc::status::{CANCELLED, Status};
 use urd_store::{Draft, LargeRead, Outcome, Response, TxnRead, View};
 
 use super::answers::{self, answer_later};
 use super::large::{self, Origin};
-use crate::api::node::{Tasks, Upkeep};
-use crate::api::operations::Operations;
-use crate::fair::Held;
-use crate::rpc::reply::{Event, Reply};
-use crate::rpc::slow::Details;
-use crate::rpc::status::{CANCELLED, Status};
+use crate::node::{Tasks, Upkeep};
+use crate::operations::Operations;
 
 /// Sends the outcome of a put, a deletion or a transaction. `view` is the view in which the write was published.
 pub fn answer_write<N: Tasks>(

@@ -7,9 +7,9 @@ use std::time::Duration;
 use futures_lite::future::or;
 use urd_base::error::Unavailable;
 use urd_base::version::Feature;
+use urd_rpc::status::{Code, Status};
 
-use crate::api::node::{Leader, Tasks};
-use crate::rpc::status::{Code, Status};
+use crate::node::{Leader, Tasks};
 
 /// Interval at which a request that needs a newer cluster version checks whether the version was raised.
 const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);

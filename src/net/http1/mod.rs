@@ -27,6 +27,10 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
+use urd_rpc::fair::{Held, Memory, counted};
+use urd_rpc::gateway::OneAtATime;
+use urd_rpc::responses::plain;
+use urd_rpc::{self as rpc, Body, Client, Pieces, Scope, Service, hosts};
 
 use self::shared::Shared;
 use super::connections::Connections;
@@ -35,10 +39,6 @@ use super::gateway;
 use super::options::Allowance;
 use super::statistics::add;
 use super::transport::{Http1Io, Transport};
-use crate::fair::{Held, Memory, counted};
-use crate::rpc::gateway::OneAtATime;
-use crate::rpc::responses::plain;
-use crate::rpc::{self, Body, Client, Pieces, Scope, Service, hosts};
 
 /// Largest head of a request, as in Go's servers.
 const HEAD_BYTES_MAX: usize = 1 << 20;

@@ -11,10 +11,10 @@ use std::task::{Context, Poll};
 
 use hyper::rt::ReadBufCursor;
 use hyper::service::service_fn;
+use urd_rpc::waker::WakerSlot;
+use urd_rpc::{Body, Scope, Service};
 
 use super::{Sending, builder, whole};
-use crate::rpc::waker::WakerSlot;
-use crate::rpc::{Body, Scope, Service};
 
 /// The client's end of an in-memory HTTP/1.1 connection, for fuzzing. [`serve`] has the server's end.
 #[derive(Clone, Default)]

@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use http::Request;
+use urd_rpc::{Client, Scope};
 
-use crate::net::connections::Connections;
-use crate::net::control::Control;
-use crate::rpc::{Client, Scope};
+use crate::connections::Connections;
+use crate::control::Control;
 
 pub(super) struct Shared<S> {
     pub(super) scope: Scope,

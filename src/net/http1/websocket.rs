@@ -24,16 +24,16 @@ use tungstenite::protocol::frame::Frame;
 use tungstenite::protocol::frame::coding::{Data, OpCode};
 use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 use tungstenite::{Error, Message};
+use urd_rpc::fair::{Held, Memory};
+use urd_rpc::gateway::{OneAtATime, body_bytes_max, streams_requests};
+use urd_rpc::waker::WakerSlot;
+use urd_rpc::{Body, Pieces, Service};
 
 use super::shared::Shared;
-use crate::fair::{Held, Memory};
-use crate::net::control::Control;
-use crate::net::gateway;
-use crate::net::options::Allowance;
-use crate::net::transport::{Http1Io, Transport};
-use crate::rpc::gateway::{OneAtATime, body_bytes_max, streams_requests};
-use crate::rpc::waker::WakerSlot;
-use crate::rpc::{Body, Pieces, Service};
+use crate::control::Control;
+use crate::gateway;
+use crate::options::Allowance;
+use crate::transport::{Http1Io, Transport};
 
 /// Hashed with the client's key for the response to its handshake (RFC 6455, section 1.3).
 const HANDSHAKE_ID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";

@@ -17,22 +17,22 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use urd_proto::http2::frame::ErrorCode;
-
-use super::head::Metadata;
-use super::session::Session;
-use crate::fair::Held;
-use crate::net::connections::{Connections, Expire};
-use crate::net::control::Control;
-use crate::net::options::Allowance;
-use crate::rpc::gateway::Backlog;
-use crate::rpc::slow::SlowCall;
-use crate::rpc::status::DEADLINE_EXCEEDED;
-use crate::rpc::{
+use urd_rpc::fair::Held;
+use urd_rpc::gateway::Backlog;
+use urd_rpc::slow::SlowCall;
+use urd_rpc::status::DEADLINE_EXCEEDED;
+use urd_rpc::{
     Call, Cancelled, Client, Code, Credentials, Encoded, Event, Frames, Method, Pieces, Proven,
     Reply, ReplyStream, Respond, Status,
 };
 
-pub(in crate::net) struct Calls {
+use super::head::Metadata;
+use super::session::Session;
+use crate::connections::{Connections, Expire};
+use crate::control::Control;
+use crate::options::Allowance;
+
+pub(crate) struct Calls {
     connections: Rc<Connections>,
     control: Rc<Control>,
     client: Rc<Client>,

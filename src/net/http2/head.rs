@@ -10,11 +10,11 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method as HttpMethod, Request, StatusCode, Uri, Version};
 use urd_proto::http2::hpack::Fields;
+use urd_rpc::counters::ClientVersion;
+use urd_rpc::trace_parent::TraceParent;
+use urd_rpc::{Code, Method, Secret, Status};
 
-use crate::net::grpc::{self, Encoding};
-use crate::rpc::counters::ClientVersion;
-use crate::rpc::trace_parent::TraceParent;
-use crate::rpc::{Code, Method, Secret, Status};
+use crate::grpc::{self, Encoding};
 
 /// The header fields are not valid (RFC 9113, section 8.1.1). The stream is reset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use urd_proto::http2::frame::{ErrorCode, HEAD_BYTES, Head, PAYLOAD_BYTES_MAX, fl
 use urd_proto::http2::hpack::{Decoder, Fields, TABLE_BYTES_DEFAULT};
 
 use super::failure::{Failure, frame_size, protocol};
-use crate::net::options::HEADER_LIST_BYTES;
+use crate::options::HEADER_LIST_BYTES;
 
 /// A header block may have this many CONTINUATION frames, and one more for each `CONTINUATION_BYTES_MIN` bytes.
 const CONTINUATIONS_MAX: usize = 16;

@@ -38,6 +38,8 @@ use http::request::Parts;
 use http::{Method as HttpMethod, Request, Response, StatusCode};
 use urd_base::error::Unavailable;
 use urd_proto::http2::frame::PREFACE;
+use urd_rpc::responses::plain;
+use urd_rpc::{APART, Body, Client, Code, Method, Pieces, Scope, Service, Status, hosts};
 use urd_runtime as runtime;
 
 use self::calls::Calls;
@@ -54,8 +56,6 @@ use super::options::{
 };
 use super::statistics::add;
 use super::transport::Transport;
-use crate::rpc::responses::plain;
-use crate::rpc::{APART, Body, Client, Code, Method, Pieces, Scope, Service, Status, hosts};
 
 pub(super) async fn serve<S: Service>(
     transport: &Rc<Transport>,

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use urd_rpc::status::DEADLINE_EXCEEDED;
+use urd_rpc::{Code, Encoded, Method, Status};
 
 use super::failure::Failure;
 use super::guard::{Guard, Limits};
 use super::head::Target;
 use super::session::{Event, Session};
-use crate::net::grpc::{Assembler, Deframer, Encoding};
-use crate::net::options::{IDLE_FRAMES_PER_SECOND, RESETS_PER_SECOND};
-use crate::rpc::status::DEADLINE_EXCEEDED;
-use crate::rpc::{Code, Encoded, Method, Status};
+use crate::grpc::{Assembler, Deframer, Encoding};
+use crate::options::{IDLE_FRAMES_PER_SECOND, RESETS_PER_SECOND};
 
 /// Extracts a unary call's gRPC message, maybe gzipped, from the body chunks `pieces`. `Err` is the status for the client.
 pub fn unframe<'a>(

@@ -13,13 +13,13 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use urd_proto::http2::frame::ErrorCode;
+use urd_rpc::status::DROPPED;
+use urd_rpc::{Cancelled, Code, Encoded, Status};
 
 use super::session::Session;
 use super::stream::{End, Stream};
-use crate::net::grpc::Encoding;
-use crate::net::gzip;
-use crate::rpc::status::DROPPED;
-use crate::rpc::{Cancelled, Code, Encoded, Status};
+use crate::grpc::Encoding;
+use crate::gzip;
 
 impl Session {
     /// Responds to a unary call. Returns the message's size, or a gRPC error code if the message cannot be sent.

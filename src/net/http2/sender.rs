@@ -15,10 +15,10 @@ use urd_proto::http2::frame::{
 use urd_proto::http2::hpack::{
     ENTRY_OVERHEAD_BYTES, STATIC_ENTRIES, TABLE_BYTES_DEFAULT, put_integer, put_literal,
 };
+use urd_rpc::{Code, Status};
 
-use crate::net::grpc::{self, Encoding};
-use crate::net::options::SEND_BUFFER_BYTES;
-use crate::rpc::{Code, Status};
+use crate::grpc::{self, Encoding};
+use crate::options::SEND_BUFFER_BYTES;
 
 const CONTENT_TYPE: &str = "content-type";
 /// The index of the name `content-type` in HPACK's static table.

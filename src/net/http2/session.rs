@@ -27,6 +27,8 @@ use urd_proto::http2::frame::{
     kind, setting,
 };
 use urd_proto::http2::hpack::Fields;
+use urd_rpc::fair::Level;
+use urd_rpc::{Code, Status, gateway};
 
 use super::failure::{Failure, frame_size, protocol};
 use super::guard::Guard;
@@ -34,12 +36,8 @@ use super::head::{self, Head, Target};
 use super::incoming::{Incoming, check_length, reuse_fields};
 use super::sender::Sender;
 use super::stream::{CallState, IncomingRequest, Response, Stream, Window};
-use crate::fair::Level;
-use crate::net::grpc::{Assembler, Deframer};
-use crate::net::options::{
-    Allowance, CONNECTION_WINDOW_BYTES, HEADER_LIST_BYTES, STREAM_WINDOW_BYTES,
-};
-use crate::rpc::{Code, Status, gateway};
+use crate::grpc::{Assembler, Deframer};
+use crate::options::{Allowance, CONNECTION_WINDOW_BYTES, HEADER_LIST_BYTES, STREAM_WINDOW_BYTES};
 
 /// Payloads of the server's pings, by which it recognizes the acknowledgements.
 const PING_SHUTDOWN: [u8; 8] = *b"shutdown";

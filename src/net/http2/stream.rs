@@ -5,13 +5,13 @@ use std::task::Context;
 
 use bytes::Bytes;
 use urd_proto::http2::frame::WINDOW_MAX;
+use urd_rpc::counters::{ClientVersion, Moment};
+use urd_rpc::waker::WakerSlot;
+use urd_rpc::{Method, Status};
 
 use super::head::Target;
-use crate::net::deadline;
-use crate::net::grpc::{Assembler, Deframer, Encoding};
-use crate::rpc::counters::{ClientVersion, Moment};
-use crate::rpc::waker::WakerSlot;
-use crate::rpc::{Method, Status};
+use crate::deadline;
+use crate::grpc::{Assembler, Deframer, Encoding};
 
 /// A receive window (RFC 9113, section 5.2): the bytes that the client may send before the next window update.
 #[derive(Clone, Copy, Debug)]

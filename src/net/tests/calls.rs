@@ -3,7 +3,7 @@
 use urd_runtime as runtime;
 
 use super::*;
-use crate::net::options::QUEUED_BYTES_MAX;
+use crate::options::QUEUED_BYTES_MAX;
 
 #[test]
 fn a_unary_call_is_answered() {
@@ -493,7 +493,7 @@ fn compressed_requests_get_compressed_responses() {
     with_server(Options::default(), async |server| {
         let client = server.client().await;
         let message = b"registry ".repeat(1000);
-        let mut compressed = crate::net::gzip::compress(encoded(&message));
+        let mut compressed = crate::gzip::compress(encoded(&message));
         compressed.frame().expect("it is small");
         let head = request(PUT).header("grpc-encoding", "gzip");
         let response = client.exchange(head, &[compressed.into_bytes()]).await.unwrap();
@@ -501,7 +501,7 @@ fn compressed_requests_get_compressed_responses() {
         assert_eq!(response.headers.get("grpc-encoding").unwrap(), "gzip");
         assert_eq!(response.body[0], 1);
         assert!(response.body.len() < 200, "{}", response.body.len());
-        let echoed = crate::net::gzip::decompress(&response.body[5..], 1 << 20).unwrap();
+        let echoed = crate::gzip::decompress(&response.body[5..], 1 << 20).unwrap();
         assert_eq!(echoed, message);
 
         // Empty messages are not compressed.

@@ -21,14 +21,14 @@ use bytes::{Buf, Bytes};
 use futures_lite::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use h2::client::SendRequest;
 use http::{HeaderMap, Method as HttpMethod, Request, Response, Version};
+use urd_rpc::cors::Origins;
+use urd_rpc::gateway::Settings;
+use urd_rpc::{
+    Body, Call, Code, Encoded, Method, Pieces, Reply, ReplyStream, Scope, Service, Status,
+};
 use urd_runtime::{self as runtime, TcpStream};
 
 use super::{Bound, Connections, ListenerOptions, Options, serve};
-use crate::rpc::cors::Origins;
-use crate::rpc::gateway::Settings;
-use crate::rpc::{
-    Body, Call, Code, Encoded, Method, Pieces, Reply, ReplyStream, Scope, Service, Status,
-};
 
 /// Only a test that hangs takes this long.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -92,7 +92,7 @@ impl Service for Toy {
     async fn http(
         self: &Rc<Self>,
         _: Scope,
-        client: &Rc<crate::rpc::Client>,
+        client: &Rc<urd_rpc::Client>,
         request: Request<Bytes>,
     ) -> Response<Body> {
         if request.uri().path() == "/connection" {

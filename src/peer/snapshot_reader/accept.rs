@@ -6,17 +6,17 @@ use tokio::sync::mpsc;
 use urd_base::limits;
 
 use super::{Link, SnapshotReader};
-use crate::peer::connection::{Broken, Reader, Writer};
-use crate::peer::frame::{Kind, Malformed};
-use crate::peer::remote::Remote;
-use crate::peer::shared::Shared;
-use crate::peer::transfer::Transfer;
+use crate::connection::{Broken, Reader, Writer};
+use crate::frame::{Kind, Malformed};
+use crate::remote::Remote;
+use crate::shared::Shared;
+use crate::transfer::Transfer;
 
 /// Most bytes in the body of a snapshot transfer's first frame, which describes the snapshot.
 const PEER_SNAPSHOT_HEADER_BYTES_MAX: usize = 1 << 20;
 
 /// Serves a peer's incoming snapshot connection: begins to receive a snapshot, or resumes the newest one after a lost connection.
-pub(in crate::peer) async fn accept(
+pub(crate) async fn accept(
     shared: &Shared,
     peer: &Remote,
     mut reader: Reader,

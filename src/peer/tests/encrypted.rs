@@ -10,8 +10,8 @@ use urd_client::tls::{Identity, Settings};
 use urd_runtime::unix as socket;
 
 use super::*;
-use crate::peer::Endpoint;
-use crate::peer::outgoing::{Ended, dial};
+use crate::Endpoint;
+use crate::outgoing::{Ended, dial};
 
 /// A CA and a directory for its files.
 struct Issuer {

@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 
 use super::*;
-use crate::peer::Endpoint;
+use crate::Endpoint;
 
 const CHUNKS: u8 = 20;
 const CHUNK_BYTES: usize = 100_000;

@@ -8,13 +8,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message;
+use urd_api::v3::requests::is_heavy;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-
-use crate::api::v3::requests::is_heavy;
-use crate::rpc::Method;
+use urd_rpc::Method;
 
 /// Largest number of cached responses, as in etcd's proxy.
 const RESPONSES_MAX: usize = 2048;

@@ -12,16 +12,16 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use prost::Message;
 use tokio::sync::oneshot;
+use urd_api::node::after;
+use urd_api::v3::requests::decode;
 use urd_base::error::Unavailable;
 use urd_client::{Metadata, Raw, Responses};
 use urd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use urd_rpc::{Code, Method, ReplyStream, Status};
 use urd_runtime as runtime;
 
 use super::proxy::{Proxy, copied, is_transient};
 use super::renewals::{Renewals, Renewed};
-use crate::api::node::after;
-use crate::api::v3::requests::decode;
-use crate::rpc::{Code, Method, ReplyStream, Status};
 
 /// Most keep-alive requests of one client's stream that wait for a response.
 const UNDER_WAY_MAX: usize = 1024;

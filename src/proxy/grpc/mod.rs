@@ -28,13 +28,12 @@ use std::time::Duration;
 
 use urd_client::tls::{self, Identity};
 use urd_client::{Client, Source};
+use urd_net as net;
+use urd_rpc::Scope;
 use urd_runtime as runtime;
+use urd_system::certificate::own_certificate;
 
 use self::proxy::Proxy;
-use crate::net;
-use crate::rpc::Scope;
-use crate::system::certificate::own_certificate;
-
 pub use self::settings::{Resolver, Settings};
 
 pub struct GrpcProxy {

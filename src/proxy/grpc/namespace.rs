@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use prost::Message;
+use urd_api::v3::cost;
 use urd_base::error::Rejected;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::response_op::Response;
@@ -13,9 +14,7 @@ use urd_proto::etcdserverpb::{
 };
 use urd_proto::mvccpb::KeyValue;
 use urd_proto::txn;
-
-use crate::api::v3::cost;
-use crate::rpc::{Code, Method, Status};
+use urd_rpc::{Code, Method, Status};
 
 /// The prefix that the proxy adds to all keys of clients (`--namespace`). If it is empty, messages are not changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

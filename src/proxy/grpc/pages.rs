@@ -14,14 +14,14 @@ use http::header::ALLOW;
 use http::{HeaderValue, Request, Response, StatusCode};
 use prost::Message;
 use urd_client::{Metadata, Raw};
+use urd_monitoring::metrics::proxy::{self as metrics, Saved};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
+use urd_rpc::Method;
+use urd_rpc::responses::{plain, with_type};
 use urd_runtime::within;
 
 use super::proxy::Proxy;
-use crate::metrics::proxy::{self as metrics, Saved};
-use crate::rpc::Method;
-use crate::rpc::responses::{plain, with_type};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);

@@ -7,9 +7,9 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use urd_base::error::Unavailable;
 use urd_client::{Metadata, Raw, Requests, Responses};
+use urd_rpc::{Method, ReplyStream, Status};
 
 use super::proxy::{Proxy, copied};
-use crate::rpc::{Method, ReplyStream, Status};
 
 /// Forwards a client's streaming call to the cluster. `message` is the request, if the call does not stream its requests.
 pub(super) async fn stream(

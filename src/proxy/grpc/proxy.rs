@@ -9,16 +9,16 @@ use bytes::Bytes;
 use prost::Message;
 use urd_client::{Client, Metadata};
 use urd_proto::etcdserverpb::{RangeRequest, ResponseHeader};
+use urd_rpc::cors::Origins;
+use urd_rpc::status::too_large;
+use urd_rpc::{Code, Encoded, Method, Status};
 
 use super::cache::Cache;
 use super::renewals::Renewals;
 use super::settings::Settings;
 use super::users::Users;
 use super::watch::hub::Hub;
-use crate::proxy::grpc::standalone::Front;
-use crate::rpc::cors::Origins;
-use crate::rpc::status::too_large;
-use crate::rpc::{Code, Encoded, Method, Status};
+use crate::grpc::standalone::Front;
 
 pub struct Proxy {
     pub(super) client: Client,

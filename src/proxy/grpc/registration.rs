@@ -13,11 +13,11 @@ use urd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, Member, PutRequest, PutResponse, RangeRequest,
     RangeResponse,
 };
+use urd_rpc::{Code, Method, Status};
 use urd_runtime as runtime;
 
 use super::proxy::Proxy;
 use super::settings::Resolver;
-use crate::rpc::{Code, Method, Status};
 
 /// Pause before the proxy tries again to register its address under `--resolver-prefix`.
 const PAUSE: Duration = Duration::from_secs(1);

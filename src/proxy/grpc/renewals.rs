@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-
-use crate::rpc::Status;
-use crate::rpc::waker::WakerSlot;
+use urd_rpc::Status;
+use urd_rpc::waker::WakerSlot;
 
 /// The cluster's encoded keep-alive response, or the error that ended the stream to the cluster.
 pub(super) type Renewed = Result<Bytes, Status>;

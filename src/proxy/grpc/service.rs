@@ -5,17 +5,17 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use futures_lite::future::or;
+use urd_api::node::after;
+use urd_api::v3::reflection;
 use urd_client::Metadata;
 use urd_proto::etcdserverpb::{Member, MemberListResponse};
+use urd_rpc::method::Streaming;
+use urd_rpc::{Body, Call, Encoded, Method, Reply, Scope, Service, Status, gateway};
 use urd_runtime as runtime;
 
 use super::lease::keep_alive;
 use super::proxy::Proxy;
 use super::{pages, passing, registration, watch as watching};
-use crate::api::node::after;
-use crate::api::v3::reflection;
-use crate::rpc::method::Streaming;
-use crate::rpc::{Body, Call, Encoded, Method, Reply, Scope, Service, Status, gateway};
 
 impl Proxy {
     /// Answers `MemberList`. As in etcd's proxy, it lists proxies instead of members, so that clients stay connected to proxies.
@@ -95,7 +95,7 @@ impl Service for Proxy {
     async fn http(
         self: &Rc<Self>,
         _: Scope,
-        _: &Rc<crate::rpc::Client>,
+        _: &Rc<urd_rpc::Client>,
         request: http::Request<Bytes>,
     ) -> http::Response<Body> {
         pages::serve(self, &request).await.map(Body::Whole)

@@ -6,15 +6,14 @@ use std::sync::Arc;
 use futures_lite::future::or;
 use tokio::sync::watch;
 use urd_base::limits;
+use urd_net as net;
+use urd_rpc::Service;
+use urd_rpc::counters::Calls;
 use urd_runtime as runtime;
-
-use crate::net;
-use crate::rpc::Service;
-use crate::rpc::counters::Calls;
-use crate::system::executor::{join, spawn};
-use crate::system::service_manager::ServiceManager;
-use crate::system::stop::{POLL_INTERVAL, Stop};
-use crate::system::{SystemError, cpus, resources};
+use urd_system::executor::{join, spawn};
+use urd_system::service_manager::ServiceManager;
+use urd_system::stop::{POLL_INTERVAL, Stop};
+use urd_system::{SystemError, cpus, resources};
 
 /// The shutdown signal and the call counters that the proxy's listeners share with its service.
 pub struct Front {

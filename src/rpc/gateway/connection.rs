@@ -3,8 +3,8 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use crate::call::Client;
 use crate::fair::Memory;
-use crate::rpc::call::Client;
 
 /// Space for names, numbers and braces in a JSON request, beyond the size of its message.
 const JSON_OVERHEAD_BYTES: usize = 64 * 1024;

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
 use serde::Serialize;
 
-use crate::rpc::body::Body;
-use crate::rpc::responses::JSON;
-use crate::rpc::status::{Code, Status};
+use crate::body::Body;
+use crate::responses::JSON;
+use crate::status::{Code, Status};
 
 /// The JSON body of a failed unary call.
 #[derive(Serialize)]

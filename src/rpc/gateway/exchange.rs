@@ -22,13 +22,13 @@ use super::large::Writer;
 use super::messages::describe;
 use super::requests::Requests;
 use super::routes::Route;
+use crate::body::{Body, Pieces};
+use crate::encoded::Encoded;
 use crate::fair::{Held, Level, Memory, counted};
-use crate::rpc::body::{Body, Pieces};
-use crate::rpc::encoded::Encoded;
-use crate::rpc::method::Streaming;
-use crate::rpc::reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond};
-use crate::rpc::status::{Code, DROPPED, Status};
-use crate::rpc::waker::WakerSlot;
+use crate::method::Streaming;
+use crate::reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond};
+use crate::status::{Code, DROPPED, Status};
+use crate::waker::WakerSlot;
 
 /// Bytes that may be queued for a client before the service has to wait. Also the most protobuf bytes in one converted part.
 const WAITING_BYTES_MAX: usize = 64 * 1024;

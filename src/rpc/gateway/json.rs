@@ -14,9 +14,9 @@ use serde::de::DeserializeOwned;
 use urd_proto::etcdserverpb::StatusResponse;
 
 use super::messages::{describe, read, read_again};
-use crate::rpc::Method;
-use crate::rpc::body::check_json_values;
-use crate::rpc::status::{Code, Status, too_large};
+use crate::Method;
+use crate::body::check_json_values;
+use crate::status::{Code, Status, too_large};
 
 /// Converts one type of message from JSON to protobuf.
 type Read = fn(&[u8]) -> Result<Vec<u8>, serde_json::Error>;

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
-use crate::rpc::status::{Code, Status};
+use crate::status::{Code, Status};
 
 /// Most bytes of a protobuf field's key and length: two varints.
 const HEAD_BYTES_MAX: usize = 20;
@@ -187,8 +187,8 @@ mod tests {
     use urd_proto::txn::Nesting;
 
     use super::*;
-    use crate::rpc::Method;
-    use crate::rpc::gateway::messages::describe;
+    use crate::Method;
+    use crate::gateway::messages::describe;
 
     fn assert_same_json(method: Method, response: &(impl Message + Serialize)) {
         let message = response.encode_to_vec();

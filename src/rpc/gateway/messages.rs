@@ -11,8 +11,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{duplicates, lenient};
-use crate::rpc::Method;
-use crate::rpc::body::check_json_values;
+use crate::Method;
+use crate::body::check_json_values;
 
 /// The protobuf descriptors of all messages and methods.
 pub(super) static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {

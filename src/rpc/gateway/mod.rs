@@ -30,6 +30,8 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method as HttpMethod, Request, Response, StatusCode, header};
 
+pub use self::connection::{Backlog, Connection, OneAtATime, body_bytes_max};
+pub use self::errors::{last_line, refusal, refuse};
 use self::exchange::{ClientEnd, Exchange};
 use self::requests::Requests;
 use self::routes::Route;
@@ -39,10 +41,7 @@ use super::cors::Origins;
 use super::responses::plain;
 use super::status::{Code, Status};
 use super::trace_parent::TraceParent;
-use crate::auth::Secret;
-
-pub use self::connection::{Backlog, Connection, OneAtATime, body_bytes_max};
-pub use self::errors::{last_line, refusal, refuse};
+use crate::Secret;
 
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 

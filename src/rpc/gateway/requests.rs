@@ -10,9 +10,9 @@ use urd_base::error::Unavailable;
 
 use super::connection::{Connection, body_bytes_max};
 use super::routes::Route;
+use crate::body::Body;
 use crate::fair::{Held, Level, Memory};
-use crate::rpc::body::Body;
-use crate::rpc::status::{Status, too_large};
+use crate::status::{Status, too_large};
 
 /// Most bytes of an incomplete JSON request that a stream may buffer under severe memory pressure (`Level::Scarce`).
 const SCARCE_BYTES_MAX: usize = 256 * 1024;

@@ -3,7 +3,7 @@
 use urd_proto::{etcdserverpb as pb, v3electionpb, v3lockpb};
 
 use super::json::{self, Codec};
-use crate::rpc::Method;
+use crate::Method;
 
 pub(super) struct Route {
     pub(super) method: Method,

@@ -13,10 +13,10 @@ use prost::Message;
 use urd_proto::{etcdserverpb as pb, mvccpb};
 
 use super::*;
-use crate::rpc::encoded::Encoded;
-use crate::rpc::reply::ReplyStream;
-use crate::rpc::responses::JSON;
-use crate::rpc::{Method, Pieces};
+use crate::encoded::Encoded;
+use crate::reply::ReplyStream;
+use crate::responses::JSON;
+use crate::{Method, Pieces};
 
 const BYTES_MAX: usize = 1 << 20;
 
@@ -433,7 +433,7 @@ fn a_service_waits_for_slow_clients_and_ends_when_they_leave() {
     assert!(stream.poll_cancelled(&mut context).is_pending());
     drop(lines);
     assert!(stream.poll_cancelled(&mut context).is_ready());
-    assert_eq!(stream.poll_ready(&mut context), Poll::Ready(Err(crate::rpc::Cancelled)));
+    assert_eq!(stream.poll_ready(&mut context), Poll::Ready(Err(crate::Cancelled)));
 }
 
 #[derive(Default)]

@@ -13,7 +13,7 @@ use urd_base::random;
 use urd_member::admission::DiskRecord;
 use urd_store::Store;
 
-use crate::server::data_dir::{self, DataDirError, io_error};
+use crate::data_dir::{self, DataDirError, io_error};
 
 /// In the order in which they are written and read.
 const NAMES: [&str; 2] = ["disk", "disk.copy"];
@@ -74,7 +74,7 @@ pub fn write_restored(state: &Path, store: &Store) -> Result<(), DataDirError> {
 }
 
 /// A random id for the directory `state`.
-pub(in crate::server) fn draw_id(state: &Path) -> Result<DiskId, DataDirError> {
+pub(crate) fn draw_id(state: &Path) -> Result<DiskId, DataDirError> {
     let drawn = random::unpredictable().map(DiskId::from_random);
     drawn.map_err(|source| io_error("get a random number for", state, source))
 }

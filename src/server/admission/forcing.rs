@@ -10,8 +10,8 @@ use urd_runtime as runtime;
 
 use super::session::Start;
 use super::wire;
-use crate::server::error::RunError;
-use crate::server::repair::known::Known;
+use crate::error::RunError;
+use crate::repair::known::Known;
 
 /// The other members are usually gone. A start does not wait longer for them.
 const PATIENCE: Duration = Duration::from_secs(5);

@@ -7,17 +7,17 @@ use std::rc::{Rc, Weak};
 use bytes::Bytes;
 use prost::Message as _;
 use tokio::sync::{Mutex, oneshot};
+use urd_api::node::{Log, State, Tasks};
 use urd_base::ids::MemberId;
 use urd_member::admission::rejoin::{Change, Leader, RejoinRequest};
+use urd_peer::{Records, Transport};
 use urd_proto::etcdserverpb::MemberRemoveRequest;
+use urd_rpc::reply::callback;
 use urd_store::command::{BatchBuilder, Command, Kind, MemberAdd};
 
 use super::roster::Roster;
-use crate::api::node::{Log, State, Tasks};
-use crate::peer::{Records, Transport};
-use crate::rpc::reply::callback;
-use crate::server::shard::Shard;
-use crate::server::start::member_list;
+use crate::shard::Shard;
+use crate::start::member_list;
 
 /// The leader's side of `--auto-rejoin`.
 pub struct Rejoins {

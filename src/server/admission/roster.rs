@@ -9,12 +9,12 @@ use tokio::sync::Mutex;
 use urd_base::history::DiskId;
 use urd_base::ids::MemberId;
 use urd_member::admission::{Card, DiskRecord, Marks};
+use urd_peer::{Records, Stored};
 use urd_runtime as runtime;
 use urd_store::history::Recorded;
 
 use super::disk_file;
-use crate::peer::{Records, Stored};
-use crate::server::shard::Shared;
+use crate::shard::Shared;
 
 pub struct Roster {
     own: MemberId,

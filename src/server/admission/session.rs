@@ -22,21 +22,21 @@ use urd_member::admission::{
     Admitted, DiskRecord, Newcomer, Plan, Request, Response, Role, Running, Step, Wait,
 };
 use urd_member::peer_request::Kind;
+use urd_peer::{Anonymous, Handler, Refusal, ResponseFuture, SnapshotReader, Transport};
 use urd_runtime as runtime;
+use urd_system::service_manager::ServiceManager;
+use urd_system::stop::{POLL_INTERVAL, Stop};
+use urd_system::{SystemError, executor};
 
 use super::{disk_file, wire};
-use crate::peer::{Anonymous, Handler, Refusal, ResponseFuture, SnapshotReader, Transport};
-use crate::server::data_dir::DataDirError;
-use crate::server::error::RunError;
-use crate::server::listeners::certificates::Certificates;
-use crate::server::listeners::listen::{Listeners, Listening};
-use crate::server::listeners::peer_port;
-use crate::server::start::member_list::MemberList;
-use crate::server::start::resolver::Resolver;
-use crate::server::start::{bootstrap, discovery, options};
-use crate::system::service_manager::ServiceManager;
-use crate::system::stop::{POLL_INTERVAL, Stop};
-use crate::system::{SystemError, executor};
+use crate::data_dir::DataDirError;
+use crate::error::RunError;
+use crate::listeners::certificates::Certificates;
+use crate::listeners::listen::{Listeners, Listening};
+use crate::listeners::peer_port;
+use crate::start::member_list::MemberList;
+use crate::start::resolver::Resolver;
+use crate::start::{bootstrap, discovery, options};
 
 pub const STATUS: &str = "asking the other members of the cluster";
 /// The pause between two attempts grows from the first of these to the second.

@@ -8,10 +8,10 @@ use urd_base::url::Url;
 use urd_client::tls::Identity;
 use urd_member::admission::{Reply, Request, Response, Running};
 use urd_member::peer_request::Kind;
+use urd_peer::{RequestError, request_once};
 use urd_runtime as runtime;
 
-use crate::peer::{RequestError, request_once};
-use crate::server::start::member_list::{self, MemberList};
+use crate::start::member_list::{self, MemberList};
 
 /// How long a newcomer waits for a response.
 const PATIENCE: Duration = Duration::from_secs(2);

@@ -5,12 +5,12 @@ use urd_base::takeover::Check;
 use urd_config::Config;
 use urd_proto::etcdserverpb::Member;
 use urd_store::View;
+use urd_system::memory_limit;
 
 use super::peers;
-use crate::server::data_dir::free_bytes;
-use crate::server::listeners::certificates::Certificates;
-use crate::server::start::{self, member_list};
-use crate::system::memory_limit;
+use crate::data_dir::free_bytes;
+use crate::listeners::certificates::Certificates;
+use crate::start::{self, member_list};
 
 const MEGABYTE: u64 = 1_000_000;
 /// The memory that a conversion takes at most, whatever the size of the data.

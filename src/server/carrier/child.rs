@@ -14,8 +14,7 @@ use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_dea
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::{Handle, Signals};
 use urd_config::takeover::{arguments_of_etcd, own_variables};
-
-use crate::system::service_manager::ServiceManager;
+use urd_system::service_manager::ServiceManager;
 
 /// The variable that makes this binary become etcd. Its value is the parent's process id, a space, and etcd's path.
 const BECOME: &str = "_URD_BECOME_ETCD";
@@ -63,7 +62,7 @@ impl Etcd {
         let mut signals = Signals::new([SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2])?;
         let mut value = std::ffi::OsString::from(format!("{} ", process::id()));
         value.push(&self.path);
-        let mut command = crate::system::process::again();
+        let mut command = urd_system::process::again();
         command.env(BECOME, value);
         if env::var_os(NOTIFY_SOCKET).is_some() {
             command.env(NOTIFY_SOCKET, relay_readiness()?);

@@ -13,9 +13,9 @@ use urd_proto::etcdserverpb::Member;
 use super::checks;
 use super::child::Child;
 use super::session::Local;
-use crate::server::data_dir::free_bytes;
-use crate::server::takeover::ahead::{Ahead, Progress};
-use crate::server::takeover::{self, back};
+use crate::data_dir::free_bytes;
+use crate::takeover::ahead::{Ahead, Progress};
+use crate::takeover::{self, back};
 
 /// Interval at which the members and the size of etcd's database are read.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);

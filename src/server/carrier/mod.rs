@@ -33,6 +33,8 @@ use std::process::ExitCode;
 
 use urd_base::takeover::Program;
 use urd_config::Config;
+use urd_system::stop::Stop;
+use urd_system::{SystemError, process};
 
 use self::child::Etcd;
 pub use self::child::become_etcd_if_child;
@@ -43,8 +45,6 @@ use super::data_dir::{DataDir, has_log};
 use super::error::RunError;
 use super::start::{self, contents};
 use super::takeover;
-use crate::system::stop::Stop;
-use crate::system::{SystemError, process};
 
 /// The name of the carried etcd, beside this binary.
 const CARRIED: &str = "carried-etcd";

@@ -5,8 +5,8 @@ use urd_base::url::Url;
 use urd_config::Config;
 use urd_proto::etcdserverpb::Member;
 
-use crate::server::start::discovery::etcd::ask_versions;
-use crate::server::start::member_list::peer_urls;
+use crate::start::discovery::etcd::ask_versions;
+use crate::start::member_list::peer_urls;
 
 /// The program at the first of `urls` that responds, or why none does.
 pub(super) fn program(config: &Config, urls: Vec<Url>) -> Result<Program, String> {

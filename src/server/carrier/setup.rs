@@ -5,10 +5,10 @@ use std::path::PathBuf;
 
 use thiserror::Error;
 use urd_config::Config;
+use urd_system::SystemError;
 
 use super::child::Etcd;
-use crate::server::error::RunError;
-use crate::system::SystemError;
+use crate::error::RunError;
 
 #[derive(Clone)]
 pub(super) struct Setup {

@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 
 use urd_base::takeover::{Check, Program, Report};
 use urd_config::Config;
+use urd_system::stop::{POLL_INTERVAL, Stop};
 
 use super::agent::{Advice, Agent, GRACE, Switch};
 use super::converter::Converter;
 use super::session::Local;
 use super::setup::{Error, Setup};
 use super::{checks, peers};
-use crate::server::takeover;
-use crate::server::takeover::ahead::{Ahead, Progress};
-use crate::system::stop::{POLL_INTERVAL, Stop};
+use crate::takeover;
+use crate::takeover::ahead::{Ahead, Progress};
 
 /// Interval at which certificates are checked again after they have passed.
 const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(600);

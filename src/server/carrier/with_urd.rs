@@ -6,15 +6,15 @@ use std::thread::sleep;
 use urd_base::ids::Revision;
 use urd_base::takeover::{Check, Program, Report};
 use urd_config::Config;
+use urd_system::stop::{POLL_INTERVAL, Stop};
 
 use super::agent::{Advice, Agent, GRACE, Switch};
 use super::checks;
 use super::session::Local;
 use super::setup::Setup;
-use crate::server::shard::Shared;
-use crate::server::start;
-use crate::server::takeover::back::{self, Member, Options, Revert};
-use crate::system::stop::{POLL_INTERVAL, Stop};
+use crate::shard::Shared;
+use crate::start;
+use crate::takeover::back::{self, Member, Options, Revert};
 
 /// The text that failed probes show while the data are converted back.
 const STATUS: &str = "converting the data back for etcd";

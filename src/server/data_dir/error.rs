@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 use urd_base::version::NEWER;
-
-use crate::system::FileError;
+use urd_system::FileError;
 
 /// Why a data directory cannot be used.
 #[derive(Debug, Error)]

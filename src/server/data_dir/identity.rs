@@ -41,7 +41,7 @@ impl StoredIdentity {
     }
 
     /// Whether this identity equals `complete`, apart from the format number, and the name and URLs that old files do not store.
-    pub(in crate::server) fn is_like(&self, complete: &Self) -> bool {
+    pub(crate) fn is_like(&self, complete: &Self) -> bool {
         let mut stored = Self { format: complete.format, ..self.clone() };
         if let Some(own) = complete.initial_members.iter().find(|it| it.id == complete.member_id) {
             stored.complete(&own.name, &own.peer_urls);

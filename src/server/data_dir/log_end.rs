@@ -89,7 +89,7 @@ pub(super) fn write_for_0_2(state_dir: &Path) -> Result<(), DataDirError> {
 }
 
 /// Removes the file `log-end` durably. Call it before a new log is written.
-pub(in crate::server) fn remove(state_dir: &Path) -> Result<(), DataDirError> {
+pub(crate) fn remove(state_dir: &Path) -> Result<(), DataDirError> {
     let path = state_dir.join(LOG_END);
     match fs::remove_file(&path) {
         Err(source) if source.kind() != io::ErrorKind::NotFound => {
@@ -105,14 +105,14 @@ pub fn lost(state_dir: &Path, lost: LostEnd) -> DataDirError {
 }
 
 /// The file that records the log's durable end, open for writing.
-pub(in crate::server) struct LogEndFile {
+pub(crate) struct LogEndFile {
     file: File,
     id: u64,
 }
 
 impl LogEndFile {
     /// Opens or creates the file `log-end`, and records in it that the raft log is durable up to `end`.
-    pub(in crate::server) fn create(state_dir: &Path, end: Position) -> io::Result<Self> {
+    pub(crate) fn create(state_dir: &Path, end: Position) -> io::Result<Self> {
         let path = state_dir.join(LOG_END);
         let file = File::options().write(true).create(true).truncate(false).open(path)?;
         let created = Self { id: file_id(&file.metadata()?), file };
@@ -126,16 +126,16 @@ impl LogEndFile {
     }
 
     /// Writes `end` to `log-end` without a sync: the page cache outlives a killed process. The log must be durable up to `end`.
-    pub(in crate::server) fn write(&self, end: Position) -> io::Result<()> {
+    pub(crate) fn write(&self, end: Position) -> io::Result<()> {
         self.file.write_all_at(self.line(end).as_bytes(), 0)
     }
 
-    pub(in crate::server) fn sync(&self) -> io::Result<()> {
+    pub(crate) fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
     }
 
     /// Records durably that the log ends at `end` and gets no more entries, so that any copy of it must reach `end`.
-    pub(in crate::server) fn close(mut self, end: Position) -> io::Result<()> {
+    pub(crate) fn close(mut self, end: Position) -> io::Result<()> {
         self.id = CLOSED;
         self.write(end)?;
         self.sync()

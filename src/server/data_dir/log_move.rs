@@ -19,7 +19,7 @@ const COPIED: &str = "wal.copied";
 
 /// The place of a log within a state directory. Earlier releases keep it there. A new member arrives in that form, so that one
 /// rename installs all its files.
-pub(in crate::server) fn packed(state: &Path) -> PathBuf {
+pub(crate) fn packed(state: &Path) -> PathBuf {
     state.join("wal")
 }
 
@@ -30,7 +30,7 @@ fn files(log: &Path) -> Vec<String> {
 }
 
 /// Moves the log files in `log`, if there are any, to its subdirectory `.replaced-TIME`.
-pub(in crate::server) fn set_aside(log: &Path) -> Result<(), DataDirError> {
+pub(crate) fn set_aside(log: &Path) -> Result<(), DataDirError> {
     let files = files(log);
     if files.is_empty() {
         return Ok(());
@@ -50,7 +50,7 @@ pub(in crate::server) fn set_aside(log: &Path) -> Result<(), DataDirError> {
 }
 
 /// Removes a log's files. Errors are ignored.
-pub(in crate::server) fn discard(log: &Path) {
+pub(crate) fn discard(log: &Path) {
     for name in files(log) {
         fs::remove_file(log.join(name)).ok();
     }
@@ -71,10 +71,7 @@ fn copy(from: &Path, to: &Path) -> Result<(), DataDirError> {
 }
 
 /// Moves a [`packed`] log to `member/wal`. Does nothing if the state directory has none.
-pub(in crate::server) fn unpack(
-    data_dir: &Path,
-    wal_dir: Option<&Path>,
-) -> Result<(), DataDirError> {
+pub(crate) fn unpack(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
     let state = state_dir(data_dir);
     let from = packed(&state);
     let to = log_dir(data_dir, None);
@@ -123,7 +120,7 @@ fn remove_or_keep(log: &Path) -> Result<(), DataDirError> {
 }
 
 /// Whether the member was restored without `--wal-dir`, and has not been started yet.
-pub(in crate::server) fn brings_log(data_dir: &Path, wal_dir: &Path) -> bool {
+pub(crate) fn brings_log(data_dir: &Path, wal_dir: &Path) -> bool {
     let state = state_dir(data_dir);
     let own = log_dir(data_dir, None);
     !is_same(&own, wal_dir)
@@ -133,7 +130,7 @@ pub(in crate::server) fn brings_log(data_dir: &Path, wal_dir: &Path) -> bool {
 }
 
 /// Moves a restored member's log from `member/wal` to `wal_dir`. The next start repeats an interrupted move.
-pub(in crate::server) fn adopt(data_dir: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
+pub(crate) fn adopt(data_dir: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
     let state = state_dir(data_dir);
     let own = log_dir(data_dir, None);
     copy(&own, wal_dir)?;

@@ -27,7 +27,7 @@ const TOKEN_OF_0_2: &str = "log-token";
 const OWNER_OF_0_2: &str = ".owner";
 
 /// Whether `name` is the file in a log's directory that has the token.
-pub(in crate::server) fn is_owner(name: &str) -> bool {
+pub(crate) fn is_owner(name: &str) -> bool {
     is_owner_file(name) || name == OWNER_OF_0_2
 }
 
@@ -69,11 +69,7 @@ fn path_line(data_dir: &Path) -> Vec<u8> {
 }
 
 /// Gives the state directory and the directory `log` a new token. After a kill at any step, the two still match.
-pub(in crate::server) fn renew(
-    state: &Path,
-    log: &Path,
-    data_dir: &Path,
-) -> Result<(), DataDirError> {
+pub(crate) fn renew(state: &Path, log: &Path, data_dir: &Path) -> Result<(), DataDirError> {
     let failed = |source| io_error("get a random number for", state, source);
     let new = format!("{:016x}", random::unpredictable().map_err(failed)?);
     let old_owner = owners(log).pop();
@@ -115,12 +111,12 @@ pub(super) fn unpair(state: &Path, log: &Path) -> Result<(), DataDirError> {
 }
 
 /// Whether the member in `state` has a token, and so has had a log.
-pub(in crate::server) fn has_had_log(state: &Path) -> bool {
+pub(crate) fn has_had_log(state: &Path) -> bool {
     !pairings(state).is_empty()
 }
 
 /// Whether the directory `log` has the token of the member in `state`, and no other.
-pub(in crate::server) fn is_paired(state: &Path, log: &Path) -> bool {
+pub(crate) fn is_paired(state: &Path, log: &Path) -> bool {
     match (&pairings(state)[..], &owners(log)[..]) {
         ([pairing], [owner]) => token(pairing).split('-').any(|it| it == token(owner)),
         _ => false,
@@ -128,13 +124,13 @@ pub(in crate::server) fn is_paired(state: &Path, log: &Path) -> bool {
 }
 
 /// Whether the log in the directory `log` was last used with the data directory `data_dir`.
-pub(in crate::server) fn is_from(log: &Path, data_dir: &Path) -> bool {
+pub(crate) fn is_from(log: &Path, data_dir: &Path) -> bool {
     let line = path_line(data_dir);
     owners(log).iter().any(|owner| fs::read(owner).is_ok_and(|found| found.ends_with(&line)))
 }
 
 /// Checks that the directory `log` can take a new log: fails if it has one that was not last used with `data_dir`.
-pub(in crate::server) fn check_free(log: &Path, data_dir: &Path) -> Result<(), DataDirError> {
+pub(crate) fn check_free(log: &Path, data_dir: &Path) -> Result<(), DataDirError> {
     if has_log(log) && !is_from(log, data_dir) {
         return Err(DataDirError::LogWithoutIdentity(log.to_owned()));
     }

@@ -17,12 +17,12 @@ use super::files::{is_same, link, remove, rename};
 use super::{etcd_paths, log_end, log_move, log_owner};
 
 /// The state directory of release 0.2.0.
-pub(in crate::server) fn directory(data_dir: &Path) -> PathBuf {
+pub(crate) fn directory(data_dir: &Path) -> PathBuf {
     data_dir.join(MEMBER).join("urd")
 }
 
 /// Fails if a part of the member is a mount point. A rename would take it along, but the next boot would not.
-pub(in crate::server) fn check_movable(data_dir: &Path) -> Result<(), DataDirError> {
+pub(crate) fn check_movable(data_dir: &Path) -> Result<(), DataDirError> {
     let state = directory(data_dir);
     let parts = [tree_dir(&state), log_move::packed(&state), state];
     match parts.into_iter().find(|path| is_mount_point(path)) {

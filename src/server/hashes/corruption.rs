@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
+use urd_api::node::{Log, State, linearizable};
 use urd_base::ids::MemberId;
 use urd_config::Config;
 use urd_member::peer_request;
@@ -19,12 +20,11 @@ use urd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use urd_runtime as runtime;
 use urd_store::View;
 use urd_store::command::Kind;
+use urd_system::stop::Stop;
 
-use crate::api::node::{Log, State, linearizable};
-use crate::server::repair::divergence::{self, Comparer};
-use crate::server::shard::Shard;
-use crate::server::tasks::response_log::log_response;
-use crate::system::stop::Stop;
+use crate::repair::divergence::{self, Comparer};
+use crate::shard::Shard;
+use crate::tasks::response_log::log_response;
 
 /// The revision at which a corruption check compares the members' hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,10 +8,9 @@ use urd_base::error::Rejected;
 use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_member::peer_request::{HistoryHash, Kind};
+use urd_peer::Transport;
 use urd_runtime::Pool;
 use urd_store::{HashScan, View};
-
-use crate::peer::Transport;
 
 /// Hashes the history of the keys on a background thread, one request at a time.
 pub struct Hasher(Pool);

@@ -9,19 +9,19 @@ use std::cmp::Ordering;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use urd_api::node::{State, linearizable};
 use urd_base::ids::MemberId;
+use urd_peer::Transport;
 use urd_runtime::{self as runtime, sleep};
 use urd_store::View;
 
 use super::hasher::hash_of;
-use crate::api::node::{State, linearizable};
-use crate::peer::Transport;
-use crate::server::error::RunError;
-use crate::server::repair::divergence::{self, Comparer};
-use crate::server::repair::restart::{self, Cause};
-use crate::server::shard::Shard;
-use crate::server::tasks::member_reports;
-use crate::server::tasks::publish::is_published;
+use crate::error::RunError;
+use crate::repair::divergence::{self, Comparer};
+use crate::repair::restart::{self, Cause};
+use crate::shard::Shard;
+use crate::tasks::member_reports;
+use crate::tasks::publish::is_published;
 
 /// Most attempts at startup to compare data hashes with a majority. Peers that lag or are still starting may need a retry.
 const ATTEMPTS: u32 = 3;

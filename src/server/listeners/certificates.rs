@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use urd_client::tls::{self, Identity, ServerDomain};
 use urd_config::{Config, Discovery, ListenAddress, ListenUrl};
+use urd_system::certificate::own_certificate;
 
-use crate::server::error::RunError;
-use crate::system::certificate::own_certificate;
+use crate::error::RunError;
 
 /// The subdirectory of the data directory for self-signed certificates. etcd uses the same name.
 pub const DIRECTORY: &str = "fixtures";

@@ -5,15 +5,15 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::or;
+use urd_api::node::State;
 use urd_base::limits;
 use urd_member::ShardRequest;
+use urd_monitoring::metrics::Network;
+use urd_net::{self as net, ListenerOptions};
 use urd_runtime::{self as runtime, Task, TcpStream};
 
-use crate::api::node::State;
-use crate::metrics::Network;
-use crate::net::{self, ListenerOptions};
-use crate::server::mesh::ToShard;
-use crate::server::shard::Shard;
+use crate::mesh::ToShard;
+use crate::shard::Shard;
 
 /// Interval at which a shard adds the counters of its connections to the member's metrics.
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);

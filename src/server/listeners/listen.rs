@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use urd_config::{Config, ListenAddress, ListenUrl};
+use urd_net::{BindError, Bound, ListenerOptions};
+use urd_rpc::Scope;
 use urd_runtime::tcp::Sharing;
+use urd_system::stop::Stop;
 
 use super::certificates::Certificates;
-use crate::net::{BindError, Bound, ListenerOptions};
-use crate::rpc::Scope;
-use crate::server::error::RunError;
-use crate::system::stop::Stop;
+use crate::error::RunError;
 
 /// How long a start waits for an address that is in use.
 const BIND_TIMEOUT: Duration = Duration::from_secs(3);

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use urd_base::limits;
 use urd_client::tls::Identity;
+use urd_net::accept;
+use urd_net::{self as net, ListenerOptions};
+use urd_peer::{self as peer, PROTOCOL, Stream, Transport};
 use urd_runtime::{self as runtime, Task, TcpStream};
 
 use super::frontend::Frontend;
 use super::listen::Listening;
-use crate::net::accept;
-use crate::net::{self, ListenerOptions};
-use crate::peer::{self, PROTOCOL, Stream, Transport};
 
 /// Most concurrent TLS handshakes on a peer port. Further TLS connections are closed.
 const PEER_HANDSHAKES_MAX: usize = 1024;

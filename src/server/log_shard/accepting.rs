@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::pending;
 use urd_base::limits;
+use urd_net::{ListenerOptions, accept};
+use urd_rpc::Scope;
 use urd_runtime::{self as runtime, Task};
 
-use crate::net::{ListenerOptions, accept};
-use crate::rpc::Scope;
-use crate::server::listeners::listen::{Listeners, Listening};
-use crate::server::mesh::ToShard;
-use crate::server::mesh::port::Port;
-use crate::server::shard::Shared;
+use crate::listeners::listen::{Listeners, Listening};
+use crate::mesh::ToShard;
+use crate::mesh::port::Port;
+use crate::shard::Shared;
 
 /// Time for which a starting member lets clients wait, as etcd does, before it refuses them and serves its console.
 const CONSOLE_DELAY: Duration = Duration::from_secs(10);

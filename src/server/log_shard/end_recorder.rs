@@ -1,4 +1,4 @@
-//! Keeps the file [`log_end`](crate::server::data_dir::log_end) up to date, on a separate thread, so that no request waits for
+//! Keeps the file [`log_end`](crate::data_dir::log_end) up to date, on a separate thread, so that no request waits for
 //! it.
 
 use std::fs::File;
@@ -10,7 +10,7 @@ use std::thread::JoinHandle;
 use urd_runtime as runtime;
 use urd_wal::Position;
 
-use crate::server::data_dir::log_end::LogEndFile;
+use crate::data_dir::log_end::LogEndFile;
 
 /// Records the log's durable end in the file `log-end`, so that the next start can detect a truncated log.
 pub struct EndRecorder {

@@ -11,10 +11,10 @@ use urd_base::ids::Index;
 use urd_member::peer_request::PeerResponse;
 use urd_member::{Event, PeerEvent, Ticket};
 use urd_runtime as runtime;
+use urd_system::memory_pressure::Prefetcher;
 
 use super::signal::Signal;
-use crate::server::mesh::ToLog;
-use crate::system::memory_pressure::Prefetcher;
+use crate::mesh::ToLog;
 
 /// The events that tasks of the log shard's executor have queued for the member.
 pub struct Inbox {

@@ -20,13 +20,13 @@ use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_member::{End, Failure, Member};
 use urd_runtime as runtime;
+use urd_system::stop::Stop;
 
 use self::end_recorder::EndRecorder;
 use self::inbox::Inbox;
 use self::world::ServerWorld;
 use super::tasks::publish::is_published;
 use super::tasks::root_password;
-use crate::system::stop::Stop;
 
 /// Waits for an event, but not beyond `deadline`.
 async fn wait(inbox: &Inbox, deadline: Option<Instant>) {

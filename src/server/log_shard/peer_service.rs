@@ -12,20 +12,20 @@ use urd_base::ids::MemberId;
 use urd_member::PeerEvent;
 use urd_member::admission::{Response, Running};
 use urd_member::peer_request::{Kind, PeerRequest};
+use urd_peer::{Handler, Refusal, RefusalReason, ResponseFuture, SnapshotReader};
 use urd_runtime as runtime;
+use urd_system::stop::Stop;
 
 use super::inbox::Inbox;
 use super::snapshots::Receiver;
-use crate::peer::{Handler, Refusal, RefusalReason, ResponseFuture, SnapshotReader};
-use crate::server::admission::rejoins::Rejoins;
-use crate::server::admission::roster::Roster;
-use crate::server::admission::wire;
-use crate::server::hashes::hasher::Hasher;
-use crate::server::repair::divergence;
-use crate::server::shard::Shared;
-use crate::server::start::member_list;
-use crate::server::tasks::member_reports;
-use crate::system::stop::Stop;
+use crate::admission::rejoins::Rejoins;
+use crate::admission::roster::Roster;
+use crate::admission::wire;
+use crate::hashes::hasher::Hasher;
+use crate::repair::divergence;
+use crate::shard::Shared;
+use crate::start::member_list;
+use crate::tasks::member_reports;
 
 /// Handles the messages and requests that the transport receives from other members.
 pub struct PeerService {

@@ -24,14 +24,14 @@ use urd_base::random;
 use urd_base::version::Feature;
 use urd_member::raft::message::snapshot_message;
 use urd_member::{Event, PeerEvent, snapshots};
+use urd_peer::{SnapshotReader, Transport};
 use urd_runtime as runtime;
 use urd_store::View;
 use urd_store::storage::Stream;
 use urd_wal::disk::ReadDisk;
 
 use super::inbox::Inbox;
-use crate::peer::{SnapshotReader, Transport};
-use crate::server::shard::Shared;
+use crate::shard::Shared;
 
 /// Longest pause after writing a part of a received snapshot. The pauses leave the disk to clients' writes.
 const RECEIVER_PAUSE_MAX: Duration = Duration::from_millis(100);

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::{Duration, Instant};
 
 use raft::eraftpb::Message;
+use urd_api::v2;
 use urd_base::history::DiskId;
 use urd_base::ids::{MemberId, Revision};
 use urd_base::version::Version;
@@ -19,6 +20,8 @@ use urd_member::raft::Write;
 use urd_member::{
     Applied, Connection, Event, Measurement, PeerEvent, RequestId, Response, Ticket, World, Written,
 };
+use urd_peer::Transport;
+use urd_rpc::slow::Details;
 use urd_runtime as runtime;
 use urd_store::View;
 use urd_store::auth::Change;
@@ -29,17 +32,14 @@ use urd_store::tree::Format;
 
 use super::inbox::Inbox;
 use super::snapshots;
-use crate::api::v2;
-use crate::peer::Transport;
-use crate::rpc::slow::Details;
-use crate::server::admission::roster::Roster;
-use crate::server::data_dir::refuse_first_release;
-use crate::server::mesh::ToShard;
-use crate::server::mesh::port::Port;
-use crate::server::shard::Shared;
-use crate::server::shard::shared::unix_nanoseconds;
-use crate::server::shard::tokens;
-use crate::server::start::member_list;
+use crate::admission::roster::Roster;
+use crate::data_dir::refuse_first_release;
+use crate::mesh::ToShard;
+use crate::mesh::port::Port;
+use crate::shard::Shared;
+use crate::shard::shared::unix_nanoseconds;
+use crate::shard::tokens;
+use crate::start::member_list;
 
 /// The server's implementation of all I/O of a member: tasks, disk, and the channels to shards and peers.
 pub struct ServerWorld {

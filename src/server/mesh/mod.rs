@@ -15,12 +15,12 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
+use urd_api::auth::SimpleToken;
 use urd_member::{Response, ShardRequest};
+use urd_net::{Bound, ListenerOptions};
 use urd_runtime::{self as runtime, AcceptedTcpStream};
 
 use super::log_shard::signal::Signal;
-use crate::auth::SimpleToken;
-use crate::net::{Bound, ListenerOptions};
 
 /// Capacity of a channel between two shards, in messages.
 const CHANNEL_MESSAGES: usize = 256;

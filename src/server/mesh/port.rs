@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::{Outbox, ToShard};
-use crate::server::listeners::frontend::Frontend;
+use crate::listeners::frontend::Frontend;
 
 /// Carries messages from the log shard's executor to one shard.
 pub enum Port {

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::{Outbox, ToLog};
-use crate::server::log_shard::inbox::Inbox;
+use crate::log_shard::inbox::Inbox;
 
 /// Carries messages from one shard to the log shard.
 pub enum Uplink {

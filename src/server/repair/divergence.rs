@@ -3,16 +3,16 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use urd_api::node::State;
 use urd_base::ids::MemberId;
+use urd_peer::Transport;
 use urd_runtime as runtime;
 use urd_store::View;
+use urd_system::stop::Stop;
 
 use super::restart::{self, Cause};
-use crate::api::node::State;
-use crate::peer::Transport;
-use crate::server::hashes::hasher::{Hasher, hash_of};
-use crate::server::shard::Shard;
-use crate::system::stop::Stop;
+use crate::hashes::hasher::{Hasher, hash_of};
+use crate::shard::Shard;
 
 /// Time that peers get to apply a revision before this member asks for their hashes of it.
 const LAG: Duration = Duration::from_millis(200);

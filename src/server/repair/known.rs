@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use urd_base::identity::InitialMember;
 use urd_proto::etcdserverpb::Member;
 
-use crate::server::data_dir::{self, DataDirError, IDENTITY, MEMBERS, StoredIdentity};
-use crate::server::start::bootstrap::record;
+use crate::data_dir::{self, DataDirError, IDENTITY, MEMBERS, StoredIdentity};
+use crate::start::bootstrap::record;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Known {

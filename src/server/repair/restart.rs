@@ -19,11 +19,11 @@ use urd_member::raft::Fatal;
 use urd_member::repair::marker::Marker;
 use urd_member::{Failure, raft};
 use urd_store::storage;
+use urd_system::process::{again, wait_for_last_lines};
+use urd_system::stop::Stop;
 
-use crate::server::data_dir::DataDirError;
-use crate::server::error::RunError;
-use crate::system::process::{again, wait_for_last_lines};
-use crate::system::stop::Stop;
+use crate::data_dir::DataDirError;
+use crate::error::RunError;
 
 /// The environment variable that passes state across a restart for a repair: the number of restarts, and whether an earlier
 /// process had opened the log and the store.
@@ -166,7 +166,7 @@ fn execute() {
     wait_for_last_lines();
     let origin = format!("{failures} {}", ORIGIN.has_opened || HAS_OPENED.load(SeqCst));
     let error = again().env(VARIABLE, origin).exec();
-    tracing::error!(target: crate::logging::FATAL, %error, "cannot restart: start this member again, and it repairs its files");
+    tracing::error!(target: urd_system::logging::FATAL, %error, "cannot restart: start this member again, and it repairs its files");
     wait_for_last_lines();
 }
 

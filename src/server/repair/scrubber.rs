@@ -12,10 +12,12 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_lite::future::zip;
+use urd_api::node::State;
 use urd_base::ids::MemberId;
 use urd_config::Config;
 use urd_engine::{CHECKPOINT_FILE, StoredFile};
 use urd_runtime::{self as runtime, Pool};
+use urd_system::stop::Stop;
 use urd_wal::salvage;
 
 use super::divergence::{self, Comparer};
@@ -23,12 +25,10 @@ use super::known::Known;
 use super::restart::{self, Cause, HAS_PEERS};
 use super::session::REPAIRED;
 use super::slow_reader::SlowReader;
-use crate::api::node::State;
-use crate::server::data_dir::StoredIdentity;
-use crate::server::log_shard::inbox::Inbox;
-use crate::server::shard::Shard;
-use crate::server::tasks::member_reports;
-use crate::system::stop::Stop;
+use crate::data_dir::StoredIdentity;
+use crate::log_shard::inbox::Inbox;
+use crate::shard::Shard;
+use crate::tasks::member_reports;
 
 /// The file whose modification time records the last scrub. If it is not empty, no scrub has run yet, and the time is that of the
 /// member's first start.

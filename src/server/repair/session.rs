@@ -20,32 +20,32 @@ use urd_member::peer_request::{Kind, PeerRequest};
 use urd_member::repair::marker::Marker;
 use urd_member::repair::{Files, Pieces, Repair, Setback, Surroundings, Wanted};
 use urd_member::snapshots::{self, Arrived};
+use urd_peer::{
+    self as peer, Anonymous, Handler, Records, Refusal, RefusalReason, ResponseFuture,
+    SnapshotReader, Transport,
+};
 use urd_proto::etcdserverpb::Member;
+use urd_rpc::Scope;
 use urd_runtime as runtime;
+use urd_system::executor;
+use urd_system::service_manager::ServiceManager;
+use urd_system::stop::{POLL_INTERVAL, Stop};
 
 use super::known::Known;
 use super::restart::{DIFFERS, HAS_PEERS};
-use crate::peer::{
-    self, Anonymous, Handler, Records, Refusal, RefusalReason, ResponseFuture, SnapshotReader,
-    Transport,
-};
-use crate::rpc::Scope;
-use crate::server::admission::disk_file;
-use crate::server::admission::roster::Roster;
-use crate::server::data_dir::{self, IDENTITY, StoredIdentity, io_error, log_end};
-use crate::server::error::RunError;
-use crate::server::listeners::certificates::Certificates;
-use crate::server::listeners::listen::{self, Listening};
-use crate::server::listeners::peer_port;
-use crate::server::start::bootstrap::record;
-use crate::server::start::member_list::{self, MemberList};
-use crate::server::start::{discovery, options};
-use crate::system::executor;
-use crate::system::service_manager::ServiceManager;
-use crate::system::stop::{POLL_INTERVAL, Stop};
+use crate::admission::disk_file;
+use crate::admission::roster::Roster;
+use crate::data_dir::{self, IDENTITY, StoredIdentity, io_error, log_end};
+use crate::error::RunError;
+use crate::listeners::certificates::Certificates;
+use crate::listeners::listen::{self, Listening};
+use crate::listeners::peer_port;
+use crate::start::bootstrap::record;
+use crate::start::member_list::{self, MemberList};
+use crate::start::{discovery, options};
 
 /// The member's status text during a repair, for responses to health probes and for systemd.
-pub const STATUS: &str = crate::api::http::starting::REPAIRING;
+pub const STATUS: &str = urd_api::http::starting::REPAIRING;
 /// A file that describes the last repaired damage. Its modification time is that of the repair.
 pub(super) const REPAIRED: &str = "repaired";
 /// The subdirectory that keeps a member's old files for inspection, after its data differed from the majority's.

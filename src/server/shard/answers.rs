@@ -3,8 +3,9 @@
 use std::cell::RefCell;
 use std::time::Instant;
 
-use crate::metrics::Metrics;
-use crate::server::log_shard::signal::Signal;
+use urd_monitoring::metrics::Metrics;
+
+use crate::log_shard::signal::Signal;
 
 /// Entries whose responses wait in the send buffers of connections.
 #[derive(Default)]

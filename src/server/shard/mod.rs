@@ -23,6 +23,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use slab::Slab;
 use tokio::sync::{oneshot, watch};
+use urd_api::auth::Authenticator;
+use urd_api::node::{State, Tasks};
+use urd_api::read::Read;
+use urd_api::state::ShardState;
+use urd_api::v3::watch::hub::Hub;
+use urd_api::{http, v2, v3};
 use urd_base::error::{Error, Unavailable};
 use urd_base::limits;
 use urd_base::random::SplitMix64;
@@ -30,34 +36,27 @@ use urd_member::batches::Batches;
 use urd_member::leases::timeout_error;
 use urd_member::slow::SlowEntry;
 use urd_member::{self as member, Key, Response, ShardRequest};
+use urd_monitoring::audit;
+use urd_rpc::body::Body;
+use urd_rpc::call::Call;
+use urd_rpc::fair::Turns;
+use urd_rpc::gateway;
+use urd_rpc::scope::Scope;
+use urd_rpc::service::Service;
+use urd_rpc::slow::{Details, SlowCalls, Stages};
 use urd_runtime as runtime;
 use urd_store::command::BatchBuilder;
 
 use self::answers::Answers;
 use self::leader::LeaderWatch;
 use self::lease_requests::LeaseRequests;
+pub use self::shared::Shared;
 use self::threads::Threads;
 use self::waiter::Waiter;
 use super::log_shard::signal::Signal;
 use super::mesh::ToLog;
 use super::mesh::uplink::Uplink;
 use super::mesh::watching::Watching;
-use crate::api::node::{State, Tasks};
-use crate::api::read::Read;
-use crate::api::state::ShardState;
-use crate::api::v3::watch::hub::Hub;
-use crate::api::{http, v2, v3};
-use crate::audit;
-use crate::auth::Authenticator;
-use crate::fair::Turns;
-use crate::rpc::body::Body;
-use crate::rpc::call::Call;
-use crate::rpc::gateway;
-use crate::rpc::scope::Scope;
-use crate::rpc::service::Service;
-use crate::rpc::slow::{Details, SlowCalls, Stages};
-
-pub use self::shared::Shared;
 
 /// While a shard is at half of its limit of waiting writes, a connection with more requests in progress than this gets "too many
 /// requests", so that other connections find capacity.
@@ -350,7 +349,7 @@ impl Service for Shard {
     async fn http(
         self: &Rc<Self>,
         scope: Scope,
-        client: &Rc<crate::rpc::Client>,
+        client: &Rc<urd_rpc::Client>,
         mut request: ::http::Request<Bytes>,
     ) -> ::http::Response<Body> {
         let audit = self.shared.observers.as_ref().and_then(|observers| observers.audit.as_ref());

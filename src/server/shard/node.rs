@@ -8,6 +8,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use prost::Message as _;
 use tokio::sync::oneshot;
+use urd_api::member_report::Reported;
+use urd_api::node::{Leader, Log, Measured, State, Tasks, Upkeep, V2Response, Watching};
+use urd_api::read::Read;
+use urd_api::samples::Sample;
+use urd_api::state::ShardState;
 use urd_base::error::{Error, Rejected, Unavailable};
 use urd_base::ids::{LeaseId, MemberId, Revision};
 use urd_base::limits;
@@ -15,21 +20,16 @@ use urd_base::traffic::PeerTraffic;
 use urd_member::ShardRequest;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_member::published::Published;
+use urd_rpc::reply::{Reply, Respond};
 use urd_runtime as runtime;
 use urd_store::auth::Caller;
 use urd_store::command::Kind;
 use urd_store::{HashKv, v2};
+use urd_system::logging;
 
 use super::shared::unix_nanoseconds;
 use super::waiter::Waiter;
 use super::{Shard, Shared};
-use crate::api::member_report::Reported;
-use crate::api::node::{Leader, Log, Measured, State, Tasks, Upkeep, V2Response, Watching};
-use crate::api::read::Read;
-use crate::api::samples::Sample;
-use crate::api::state::ShardState;
-use crate::logging;
-use crate::rpc::reply::{Reply, Respond};
 
 impl State for Shard {
     fn is_starting(&self) -> bool {

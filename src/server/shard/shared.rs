@@ -5,27 +5,27 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
+use urd_api::auth::Tokens;
+use urd_api::busiest::Busiest;
+use urd_api::limits::Limits;
+use urd_api::member_report::MemberReports;
+use urd_api::migrate::Migration;
+use urd_api::samples::Samples;
+use urd_api::v2::hub::Tally;
 use urd_base::identity::Identity;
 use urd_member::defragmentation::Requests;
 use urd_member::published::Published;
+use urd_monitoring::metrics::Metrics;
 use urd_proto::etcdserverpb::Member;
+use urd_rpc::cors::Origins;
+use urd_rpc::fair::Memory;
+use urd_rpc::slow::SlowLog;
+use urd_system::progress::Progress;
 
-use crate::api::busiest::Busiest;
-use crate::api::limits::Limits;
-use crate::api::member_report::MemberReports;
-use crate::api::samples::Samples;
-use crate::api::v2::hub::Tally;
-use crate::auth::Tokens;
-use crate::fair::Memory;
-use crate::metrics::Metrics;
-use crate::migrate::Migration;
-use crate::rpc::cors::Origins;
-use crate::rpc::slow::SlowLog;
-use crate::server::hashes::compaction_hashes::CompactionHashes;
-use crate::server::listeners::placement::Placement;
-use crate::server::mesh::watching::Watching;
-use crate::server::tasks::observers::Observers;
-use crate::system::progress::Progress;
+use crate::hashes::compaction_hashes::CompactionHashes;
+use crate::listeners::placement::Placement;
+use crate::mesh::watching::Watching;
+use crate::tasks::observers::Observers;
 
 /// The data that all shards of a member share.
 pub struct Shared {

@@ -8,10 +8,9 @@ use std::os::unix::fs::FileExt;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use urd_api::node::State;
 use urd_base::ids::Index;
 use urd_runtime as runtime;
-
-use crate::api::node::State;
 
 /// The shortest pause between slices of a large read. A sleep, however short, ends only when no task can run and the executor has
 /// polled for new packets. Yielding instead would delay that poll for milliseconds (see `runtime`).

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use urd_api::auth::SimpleToken;
+use urd_rpc::Secret;
 use urd_store::auth::{Auth, Change};
-
-use crate::auth::{Secret, SimpleToken};
 
 /// The tokens that `changes` create, and whether they invalidate all earlier tokens. `auth` has the users after the changes.
 pub fn after(changes: Vec<Change>, auth: &Auth, now: Instant) -> (Arc<[Arc<SimpleToken>]>, bool) {

@@ -4,15 +4,14 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use tokio::sync::oneshot;
+use urd_api::node::{Tasks, V2Response};
+use urd_api::v3;
 use urd_base::error::Unavailable;
 use urd_member::published::Published;
+use urd_rpc::Event;
+use urd_rpc::reply::{Reply, Respond};
+use urd_rpc::slow::Stages;
 use urd_store::{Outcome, Response, View};
-
-use crate::api::node::{Tasks, V2Response};
-use crate::api::v3;
-use crate::rpc::Event;
-use crate::rpc::reply::{Reply, Respond};
-use crate::rpc::slow::Stages;
 
 /// A caller that waits for the outcome of a proposed request.
 pub(super) enum Waiter {

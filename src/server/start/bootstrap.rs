@@ -17,8 +17,8 @@ use urd_wal::disk::ReadDisk;
 
 use super::member_list::{MemberList, peer_urls};
 use super::resolver::Resolver;
-use crate::server::data_dir::StoredIdentity;
-use crate::server::error::RunError;
+use crate::data_dir::StoredIdentity;
+use crate::error::RunError;
 
 /// Adds the initial members to a store that has none: a new cluster's, or one written by a release that did not store members.
 /// `entries`, the log that will be applied to the store, distinguishes the two cases.

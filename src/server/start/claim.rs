@@ -9,19 +9,19 @@ use urd_base::ids::{ClusterId, MemberId};
 use urd_base::url;
 use urd_config::{ClusterState, Config, Discovery};
 use urd_member::admission::{Admitted, DiskRecord, Plan, Role};
+use urd_rpc::Scope;
 
 use super::bootstrap;
 use super::discovery;
 use super::first_flags::FirstFlags;
 use super::member_list::MemberList;
 use super::resolver::Resolver;
-use crate::rpc::Scope;
-use crate::server::admission::session::{self, Decision, Start};
-use crate::server::admission::{disk_file, forcing};
-use crate::server::data_dir::{CHECKPOINT_FILE, DataDir, StoredIdentity};
-use crate::server::error::RunError;
-use crate::server::listeners::listen;
-use crate::server::repair::restart;
+use crate::admission::session::{self, Decision, Start};
+use crate::admission::{disk_file, forcing};
+use crate::data_dir::{CHECKPOINT_FILE, DataDir, StoredIdentity};
+use crate::error::RunError;
+use crate::listeners::listen;
+use crate::repair::restart;
 
 /// This member's identity as found at startup, with the members of the cluster that it joins, if any.
 pub struct Claim {

@@ -15,14 +15,14 @@ use urd_base::command_line;
 use urd_config::{ClusterState, Config, MEMBER, log_dir, snap_dir, state_dir, tree_dir};
 use urd_member::repair::marker::Marker;
 
-use crate::server::data_dir::{
+use crate::data_dir::{
     CHECKPOINT_FILE, DataDir, DataDirError, IDENTITY, LOCK, Layout, MEMBERS, StoredIdentity,
     etcd_paths, flat, has_log, has_member, io_error, is_of_log, log_end, log_move, log_owner,
     make_private, names, nested,
 };
-use crate::server::error::RunError;
-use crate::server::listeners::certificates;
-use crate::server::repair::known::Known;
+use crate::error::RunError;
+use crate::listeners::certificates;
+use crate::repair::known::Known;
 
 /// Names in `member` that a first start accepts. `etcd` and `urd.reverted` are kept by a take-over and by a revert.
 const KNOWN_IN_MEMBER: [&str; 5] = ["snap", "wal", "urd", "etcd", "urd.reverted"];

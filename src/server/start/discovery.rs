@@ -3,7 +3,7 @@
 
 mod dns;
 pub(crate) mod error;
-pub(in crate::server) mod etcd;
+pub(crate) mod etcd;
 mod token;
 
 use std::sync::Arc;
@@ -14,13 +14,13 @@ use urd_base::url::Url;
 use urd_client::tls::Identity;
 use urd_config::{Config, Discovery};
 use urd_member::peer_request::Kind;
+use urd_peer::{Address, request_once};
 use urd_runtime as runtime;
+use urd_system::stop::Stop;
 
 use super::member_list::{self, MemberList, address};
 use super::resolver::Resolver;
-use crate::peer::{Address, request_once};
-use crate::server::error::RunError;
-use crate::system::stop::Stop;
+use crate::error::RunError;
 
 const PATIENCE: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -10,13 +10,13 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures_lite::future::{or, yield_now};
+use urd_api::http::starting::Starting;
+use urd_net::{self as net, accept_all};
 use urd_runtime::sleep;
+use urd_system::executor::spawn;
+use urd_system::stop::POLL_INTERVAL;
 
-use crate::api::http::starting::Starting;
-use crate::net::{self, accept_all};
-use crate::server::listeners::listen::Listening;
-use crate::system::executor::spawn;
-use crate::system::stop::POLL_INTERVAL;
+use crate::listeners::listen::Listening;
 
 /// Time after which a member that is still starting begins to answer health probes: half of Kubernetes' default probe timeout.
 const DELAY: Duration = Duration::from_millis(500);
@@ -96,8 +96,9 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::TcpStream;
 
+    use urd_rpc::Scope;
+
     use super::*;
-    use crate::rpc::Scope;
 
     fn probe(mut stream: TcpStream) -> String {
         stream.write_all(b"GET /livez HTTP/1.1\r\nHost: urd\r\nConnection: close\r\n\r\n").unwrap();

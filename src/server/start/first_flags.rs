@@ -10,7 +10,7 @@ use urd_config::Config;
 use urd_proto::etcdserverpb::Member;
 
 use super::member_list::peer_urls;
-use crate::server::data_dir::StoredIdentity;
+use crate::data_dir::StoredIdentity;
 
 /// `--name` and the `--initial-...` flags of a restart, kept to warn if they differ from the member's data.
 #[derive(Debug, Default)]
@@ -122,9 +122,10 @@ fn as_flag(members: &[InitialMember]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::server::start::bootstrap;
     use urd_config::Loaded;
+
+    use super::*;
+    use crate::start::bootstrap;
 
     const URLS: &str = "--initial-advertise-peer-urls http://a:1 --initial-cluster";
 

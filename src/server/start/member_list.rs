@@ -14,9 +14,8 @@ use prost::Message;
 use thiserror::Error;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::url::{self, Scheme, Url};
+use urd_peer::{Address, Endpoint, Peer};
 use urd_proto::etcdserverpb::{Member, MemberListResponse, ResponseHeader};
-
-use crate::peer::{Address, Endpoint, Peer};
 
 /// Largest encoded list of members that a joining member accepts.
 const MEMBER_LIST_BYTES_MAX: usize = 4 << 20;

@@ -19,10 +19,17 @@ use std::cell::OnceCell;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
+use urd_api::http::health::STARTING;
 use urd_base::limits;
 use urd_config::Config;
 use urd_member::End;
+use urd_net as net;
+use urd_rpc::Scope;
 use urd_runtime as runtime;
+use urd_system::executor::{join, spawn};
+use urd_system::service_manager::ServiceManager;
+use urd_system::stop::Stop;
+use urd_system::{SystemError, cpus, memory_limit, resources};
 
 use self::claim::Claim;
 use self::early_probes::EarlyProbes;
@@ -42,13 +49,6 @@ use super::shard::{Shard, Shared};
 use super::takeover::ahead::Ahead;
 use super::takeover::{self, TakeOver};
 use super::tasks::{archiving, migration};
-use crate::api::http::health::STARTING;
-use crate::net;
-use crate::rpc::Scope;
-use crate::system::executor::{join, spawn};
-use crate::system::service_manager::ServiceManager;
-use crate::system::stop::Stop;
-use crate::system::{SystemError, cpus, memory_limit, resources};
 
 /// Runs a member until SIGTERM or SIGINT, or until it is removed from its cluster.
 pub fn run(config: &Config) -> Result<(), RunError> {

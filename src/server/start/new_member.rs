@@ -26,8 +26,8 @@ use urd_store::{Fault, Store};
 use urd_wal::disk::plain::PlainDisk;
 
 use super::{bootstrap, contents};
-use crate::server::admission::disk_file;
-use crate::server::data_dir::{
+use crate::admission::disk_file;
+use crate::data_dir::{
     self, CHECKPOINT_FILE, DataDir, DataDirError, StoredIdentity, etcd_paths, io_error, listed,
     log_move, log_owner, sync,
 };

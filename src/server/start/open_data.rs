@@ -18,9 +18,9 @@ use urd_wal::{Log, OpenError, Recovered};
 
 use super::bootstrap;
 use super::claim::Claim;
-use crate::server::data_dir::{free_bytes, log_end, log_owner};
-use crate::server::error::RunError;
-use crate::server::tasks::archiving::Feed;
+use crate::data_dir::{free_bytes, log_end, log_owner};
+use crate::error::RunError;
+use crate::tasks::archiving::Feed;
 
 /// Most attempts to open the log while the disk is full: the kernel frees a killed process's files only after a delay.
 const LOG_OPEN_ATTEMPTS: usize = 20;

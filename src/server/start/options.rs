@@ -5,6 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use urd_api::auth;
+use urd_api::busiest::Busiest;
+use urd_api::limits::{Limits, Roles};
+use urd_api::member_report::MemberReports;
+use urd_api::migrate::Migration;
+use urd_api::samples::Samples;
 use urd_base::identity::Identity;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::{limits, random, url};
@@ -13,27 +19,23 @@ use urd_config::Config;
 use urd_config::network::PeerTimeouts;
 use urd_member::published::Published;
 use urd_member::raft;
+use urd_monitoring::metrics::Metrics;
+use urd_net as net;
+use urd_peer as peer;
 use urd_proto::etcdserverpb::Member as ProtoMember;
+use urd_rpc::cors::Origins;
+use urd_rpc::slow::SlowLog;
 use urd_store::Store;
+use urd_system::progress::Progress;
 
-use crate::api::busiest::Busiest;
-use crate::api::limits::{Limits, Roles};
-use crate::api::member_report::MemberReports;
-use crate::api::samples::Samples;
-use crate::metrics::Metrics;
-use crate::migrate::Migration;
-use crate::rpc::cors::Origins;
-use crate::rpc::slow::SlowLog;
-use crate::server::data_dir::StoredIdentity;
-use crate::server::error::RunError;
-use crate::server::hashes::compaction_hashes::CompactionHashes;
-use crate::server::listeners::placement::Placement;
-use crate::server::mesh::watching::Watching;
-use crate::server::shard::Shared;
-use crate::server::shard::shared::unix_nanoseconds;
-use crate::server::tasks::observers::Observers;
-use crate::system::progress::Progress;
-use crate::{auth, net, peer};
+use crate::data_dir::StoredIdentity;
+use crate::error::RunError;
+use crate::hashes::compaction_hashes::CompactionHashes;
+use crate::listeners::placement::Placement;
+use crate::mesh::watching::Watching;
+use crate::shard::Shared;
+use crate::shard::shared::unix_nanoseconds;
+use crate::tasks::observers::Observers;
 
 /// Builds the state that all shards of the member share.
 pub fn shared(

@@ -10,8 +10,7 @@ use std::net::{IpAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use urd_base::url::{self, Scheme, Url};
-
-use crate::system::stop::Stop;
+use urd_system::stop::Stop;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_secs(1);

@@ -18,10 +18,10 @@ use urd_wal::disk::plain::PlainDisk;
 use super::bootstrap;
 use super::new_member::{self, NewMember, Target};
 use super::resolver::Resolver;
-use crate::server::admission::session::{self, Start};
-use crate::server::data_dir::io_error;
-use crate::server::error::RunError;
-use crate::server::repair::restart;
+use crate::admission::session::{self, Start};
+use crate::data_dir::io_error;
+use crate::error::RunError;
+use crate::repair::restart;
 
 /// The text that failed health probes show while `--restore-from` is at work.
 pub const STATUS: &str = "the member restores its data from an archive";

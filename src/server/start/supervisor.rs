@@ -6,13 +6,13 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use urd_member::End;
+use urd_system::SystemError;
+use urd_system::service_manager::ServiceManager;
+use urd_system::stop::{POLL_INTERVAL, Stop};
 
-use crate::server::error::RunError;
-use crate::server::repair::restart;
-use crate::server::shard::Shared;
-use crate::system::SystemError;
-use crate::system::service_manager::ServiceManager;
-use crate::system::stop::{POLL_INTERVAL, Stop};
+use crate::error::RunError;
+use crate::repair::restart;
+use crate::shard::Shared;
 
 /// How long the main thread waits at a time for a report of the log shard, once the member is ready and has no watchdog to ping.
 const REST: Duration = Duration::from_secs(3600);

@@ -11,10 +11,10 @@ use std::thread;
 use std::time::Duration;
 
 use urd_config::Config;
+use urd_system::stop::Stop;
 
-use crate::server::data_dir;
-use crate::server::shard::Shared;
-use crate::system::stop::Stop;
+use crate::data_dir;
+use crate::shard::Shared;
 
 /// The file in the state directory that records that the name is spent.
 const SPENT: &str = "survived";

@@ -20,8 +20,8 @@ use urd_wal::disk::plain::PlainDisk;
 
 use super::error::Error;
 use super::files::Files;
-use crate::server::data_dir::free_bytes;
-use crate::server::start::new_member::{self, NewMember};
+use crate::data_dir::free_bytes;
+use crate::start::new_member::{self, NewMember};
 
 /// The size of the pieces halves whenever etcd commits during a read, and grows back to this.
 const PIECE_BYTES_MAX: usize = 4 << 20;

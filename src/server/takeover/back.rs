@@ -27,10 +27,8 @@ use urd_wal::disk::read_only::ReadOnlyDisk;
 
 use super::files::Files;
 use super::unused::RaftEnd;
-use crate::server::data_dir::{
-    DataDir, DataDirError, StoredIdentity, etcd_paths, has_member, replace,
-};
-use crate::server::start::bootstrap;
+use crate::data_dir::{DataDir, DataDirError, StoredIdentity, etcd_paths, has_member, replace};
+use crate::start::bootstrap;
 
 /// The file among Urd's kept files that has the store's revision at the revert.
 const REVISION: &str = "reverted-revision";
@@ -92,7 +90,7 @@ impl Member {
     }
 
     /// Locks and reads the files of a member that this process has just run.
-    pub(in crate::server) fn read(config: &Config) -> Result<(DataDir, Self), Error> {
+    pub(crate) fn read(config: &Config) -> Result<(DataDir, Self), Error> {
         let unreadable = |error: &dyn std::error::Error| Error::Unreadable(error.to_string());
         let data_dir = DataDir::open_existing(&config.data_dir)?;
         let identity = data_dir.stored_identity()?.ok_or(Error::NoData)?;
@@ -109,13 +107,13 @@ impl Member {
     }
 
     /// The term of the member's last entry.
-    pub(in crate::server) fn last_term(&self) -> Term {
+    pub(crate) fn last_term(&self) -> Term {
         Term(raft_end(self).last.term)
     }
 }
 
 /// The store's revision at the last revert of the member in `data_dir`, or 0. An order from before it must not undo that revert.
-pub(in crate::server) fn reverted_revision(data_dir: &Path) -> Revision {
+pub(crate) fn reverted_revision(data_dir: &Path) -> Revision {
     let text = fs::read_to_string(Files::new(data_dir, None).reverted().join(REVISION));
     Revision(text.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0))
 }

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use thiserror::Error;
 use urd_formats::etcd::import;
 
-use crate::server::data_dir::DataDirError;
-use crate::server::start::new_member;
+use crate::data_dir::DataDirError;
+use crate::start::new_member;
 
 const MEGABYTE: u64 = 1_000_000;
 

@@ -20,11 +20,11 @@ use std::path::{Path, PathBuf};
 use urd_config::{MEMBER, log_dir, snap_dir, state_dir, tree_dir};
 use urd_formats::etcd::wal::message::Owner;
 
-use crate::server::data_dir::{
+use crate::data_dir::{
     DataDirError, StoredIdentity, etcd_paths, flat, has_log, io_error, is_same, log_move,
     make_private, names, remove, rename, sync,
 };
-use crate::server::start::new_member::{self, NewMember, Target};
+use crate::start::new_member::{self, NewMember, Target};
 
 const BUILDING: &str = ".takeover";
 const BUILT: &str = "urd.new";

@@ -51,11 +51,9 @@ use std::sync::Once;
 use std::time::Instant;
 
 use raft::eraftpb::HardState;
-use urd_config::Config;
-
-pub use self::error::Error;
 use urd_base::ids::MemberId;
 use urd_base::limits;
+use urd_config::Config;
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::import::{self, Continuation, Source};
 use urd_formats::etcd::wal::Log;
@@ -63,8 +61,10 @@ use urd_formats::etcd::wal::message::Owner;
 use urd_formats::etcd::{self, restore};
 use urd_member::raft::entry;
 use urd_store::Store;
+use urd_system::stop::Stop;
 
 use self::ahead::Ahead;
+pub use self::error::Error;
 use self::files::Files;
 use self::unused::RaftEnd;
 use super::admission::disk_file;
@@ -72,7 +72,6 @@ use super::data_dir::{DataDirError, etcd_paths, free_bytes, has_log, log_owner};
 use super::error::RunError;
 use super::shard::shared::unix_nanoseconds;
 use super::start::new_member::NewMember;
-use crate::system::stop::Stop;
 
 /// The text that the log and failed health probes show while etcd's data are converted.
 pub(super) const STATUS: &str = "taking over the data of etcd";

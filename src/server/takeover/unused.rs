@@ -9,8 +9,8 @@ use std::path::Path;
 use urd_formats::etcd::wal::message::{Owner, Position};
 use urd_member::admission::DiskRecord;
 
-use crate::server::admission::disk_file;
-use crate::server::data_dir::{DataDirError, replace};
+use crate::admission::disk_file;
+use crate::data_dir::{DataDirError, replace};
 
 const FILE: &str = "reverted-at";
 

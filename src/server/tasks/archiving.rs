@@ -14,11 +14,11 @@ use urd_formats::archive::uploader::Role;
 use urd_formats::archive::{self, Archiver, Directory, OpenError, Options, Owner, Queue};
 use urd_member::raft::replay::ApplyObserver;
 use urd_runtime as runtime;
+use urd_system::SystemError;
+use urd_system::stop::Stop;
 
-use crate::server::error::RunError;
-use crate::server::shard::Shared;
-use crate::system::SystemError;
-use crate::system::stop::Stop;
+use crate::error::RunError;
+use crate::shard::Shared;
 
 /// The file that records up to which entry this member's log is in the archive.
 const UPLOADED: &str = "uploaded";

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use prost::Message;
+use urd_api::node::{Log, State};
 use urd_base::ids::Revision;
 use urd_config::AutoCompaction;
 use urd_proto::etcdserverpb::CompactionRequest;
@@ -16,8 +17,7 @@ use urd_runtime as runtime;
 use urd_store::command::Kind;
 
 use super::response_log::log_response;
-use crate::api::node::{Log, State};
-use crate::server::shard::Shard;
+use crate::shard::Shard;
 
 /// Periodic compaction samples the store's revision this many times per retention period, or per hour if the period is longer.
 const NOTES: u32 = 10;

@@ -1,4 +1,4 @@
-//! Connects [`migrate::follow`](crate::migrate::follow) with this member: the thread that copies from etcd reads the published
+//! Connects [`migrate::follow`](urd_api::migrate::follow) with this member: the thread that copies from etcd reads the published
 //! view, and proposes through the shard on the log shard's executor.
 
 use std::path::PathBuf;
@@ -12,16 +12,16 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
+use urd_api::migrate::follow::{self, Member};
+use urd_api::node::{Log, Tasks, after};
 use urd_base::limits::REQUEST_BYTES_MAX;
 use urd_client::Client;
+use urd_rpc::reply::callback;
 use urd_store::View;
 use urd_store::command::Kind;
 use urd_store::mirror::{MirrorRequest, Step};
 
-use crate::api::node::{Log, Tasks, after};
-use crate::migrate::follow::{self, Member};
-use crate::rpc::reply::callback;
-use crate::server::shard::{Shard, Shared};
+use crate::shard::{Shard, Shared};
 
 type Outcome = Result<(), String>;
 

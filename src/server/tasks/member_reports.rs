@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
+use urd_api::member_report::{MemberReport, Reported, UpkeepReport};
 use urd_base::ids::MemberId;
 use urd_member::peer_request::Kind;
+use urd_peer::Transport;
 use urd_runtime as runtime;
 
-use crate::api::member_report::{MemberReport, Reported, UpkeepReport};
-use crate::peer::Transport;
-use crate::server::shard::Shared;
-use crate::server::shard::shared::unix_nanoseconds;
+use crate::shard::Shared;
+use crate::shard::shared::unix_nanoseconds;
 
 /// Interval at which the log shard checks whether the web console has asked for the members' status reports.
 const INTERVAL: Duration = Duration::from_millis(250);

@@ -8,6 +8,8 @@ use std::fs;
 use std::path::Path;
 use std::rc::Rc;
 
+use urd_api::migrate::{Migration, is_empty};
+use urd_api::v3;
 use urd_client::Client;
 use urd_config::Config;
 use urd_runtime as runtime;
@@ -15,11 +17,9 @@ use urd_store::View;
 use urd_store::mirror::Phase;
 
 use super::follower;
-use crate::api::v3;
-use crate::migrate::{Migration, is_empty};
-use crate::server::data_dir::MIGRATED;
-use crate::server::error::RunError;
-use crate::server::shard::Shard;
+use crate::data_dir::MIGRATED;
+use crate::error::RunError;
+use crate::shard::Shard;
 
 /// Starts a client for the etcd of `--migrate-from`. `None` without that flag, or if the flag is ignored.
 ///

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use urd_config::Config;
+use urd_monitoring::audit::{self, AuditLog};
+use urd_monitoring::metrics::Metrics;
+use urd_monitoring::traces::Tracer;
+use urd_rpc::Call;
 use urd_runtime as runtime;
+use urd_system::SystemError;
 
-use crate::audit::{self, AuditLog};
-use crate::metrics::Metrics;
-use crate::rpc::Call;
-use crate::server::error::RunError;
-use crate::system::SystemError;
-use crate::traces::Tracer;
+use crate::error::RunError;
 
 /// The audit log and the tracer, which observe calls. At least one of them is enabled.
 pub struct Observers {

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use prost::Message;
 use tokio::sync::oneshot;
+use urd_api::node::{Log, State};
 use urd_base::ids::MemberId;
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::Member;
+use urd_rpc::reply::callback;
 use urd_runtime as runtime;
 use urd_store::command::Kind;
 
-use crate::api::node::{Log, State};
-use crate::rpc::reply::callback;
-use crate::server::shard::Shard;
+use crate::shard::Shard;
 
 /// Pause between attempts to publish this member's name and client URLs.
 const RETRY: Duration = Duration::from_millis(20);

@@ -1,6 +1,6 @@
 //! Logs the response to a request that the member makes itself.
 
-use crate::rpc::reply::{Respond, callback};
+use urd_rpc::reply::{Respond, callback};
 
 /// A callback that logs the outcome of one of the member's own proposals. `what` names the request, as a verb.
 pub fn log_response(what: &'static str) -> Box<dyn Respond> {

@@ -12,20 +12,21 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use urd_api::auth::read_root_password;
+use urd_api::node::{Log, State};
+use urd_api::v3::auth::{encode, hash};
 use urd_config::Config;
 use urd_proto::etcdserverpb as pb;
+use urd_rpc::Secret;
+use urd_rpc::reply::{callback, response_to};
+use urd_rpc::status::Status;
 use urd_runtime as runtime;
 use urd_store::View;
 use urd_store::auth::{AuthRequest, ROOT};
 use urd_store::command::Kind;
 
-use crate::api::node::{Log, State};
-use crate::api::v3::auth::{encode, hash};
-use crate::auth::{Secret, read_root_password};
-use crate::rpc::reply::{callback, response_to};
-use crate::rpc::status::Status;
-use crate::server::error::RunError;
-use crate::server::shard::{Shard, Shared};
+use crate::error::RunError;
+use crate::shard::{Shard, Shared};
 
 /// Interval at which a starting member checks whether it can enable authentication.
 const START_INTERVAL: Duration = Duration::from_millis(20);

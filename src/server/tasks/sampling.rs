@@ -5,15 +5,15 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use urd_api::member_report::{MemberReport, Reported};
+use urd_api::samples::{INTERVAL, Sample};
 use urd_base::ids::MemberId;
+use urd_peer::Transport;
 use urd_runtime as runtime;
 
 use super::member_reports;
-use crate::api::member_report::{MemberReport, Reported};
-use crate::api::samples::{INTERVAL, Sample};
-use crate::peer::Transport;
-use crate::server::shard::Shared;
-use crate::server::shard::shared::unix_nanoseconds;
+use crate::shard::Shared;
+use crate::shard::shared::unix_nanoseconds;
 
 /// Starts the task that samples request rates and write latencies for the web console.
 pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {

@@ -6,11 +6,11 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use futures_lite::future::block_on;
-use urd::server::start::new_member::NewMember;
 use urd_base::ids::Revision;
 use urd_formats::archive::catalogue;
 use urd_formats::archive::restore::{plan, restore};
 use urd_formats::archive::{Source, Time};
+use urd_server::start::new_member::NewMember;
 use urd_wal::disk::plain::PlainDisk;
 
 use crate::archive_list::list;

@@ -4,10 +4,10 @@
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use urd::server::data_dir::DataDirError;
 use urd_base::command_line::is_called;
 use urd_base::error::Rejected;
 use urd_member::raft::Fatal;
+use urd_server::data_dir::DataDirError;
 use urd_store::Fault;
 use urd_store::storage;
 use urd_wal::ReadError;

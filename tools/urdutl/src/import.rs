@@ -4,10 +4,10 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use urd::server::start::new_member::{self, NewMember};
 use urd_formats::etcd::buckets::Member;
 use urd_formats::etcd::import::{Error, Report, Source};
 use urd_formats::etcd::{history, restore};
+use urd_server::start::new_member::{self, NewMember};
 
 use crate::failure::{Failure, complain};
 use crate::target::Target;

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use futures_lite::future::block_on;
-use urd::server::admission::disk_file;
-use urd::server::data_dir::{DataDir, StoredIdentity, log_end};
-use urd::server::start::bootstrap;
 use urd_base::ids::MemberId;
 use urd_engine::Engine;
 use urd_member::raft::replay;
+use urd_server::admission::disk_file;
+use urd_server::data_dir::{DataDir, StoredIdentity, log_end};
+use urd_server::start::bootstrap;
 use urd_store::Store;
 use urd_store::storage;
 use urd_wal::disk::plain::PlainDisk;

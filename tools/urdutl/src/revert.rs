@@ -2,8 +2,8 @@
 
 use std::io::Write;
 
-use urd::server::data_dir::DataDir;
-use urd::server::takeover::back::{self, Error, Options, Revert};
+use urd_server::data_dir::DataDir;
+use urd_server::takeover::back::{self, Error, Options, Revert};
 
 use crate::failure::{Failure, complain};
 use crate::member::{Directories, Member};

@@ -4,10 +4,10 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::thread;
 
-use urd::server::start::new_member::{self, NewMember};
 use urd_formats::etcd::history::{self, Taken};
 use urd_formats::etcd::snapshot::{Status, has_hash, verify};
 use urd_formats::etcd::{self, restore};
+use urd_server::start::new_member::{self, NewMember};
 use urd_tools::size::show_size;
 
 use crate::backup::{self, failure};

@@ -3,12 +3,12 @@
 use std::io::Write;
 
 use serde_json::{Value, json};
-use urd::server::data_dir::StoredIdentity;
 use urd_base::history::{History, Timeline};
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::version::Version;
 use urd_member::raft::entry::decode_hard_state;
 use urd_member::raft::replay::for_each_entry;
+use urd_server::data_dir::StoredIdentity;
 use urd_store::command::{Batch, Command, raised_version};
 use urd_store::mirror::Step;
 use urd_store::{Statistics, Store, View};

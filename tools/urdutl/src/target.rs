@@ -4,10 +4,10 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use urd::server::start::bootstrap;
-use urd::server::start::new_member;
 use urd_base::url;
 use urd_config::{Config, Loaded};
+use urd_server::start::bootstrap;
+use urd_server::start::new_member;
 
 use crate::failure::{Failure, is_etcdutl};
 

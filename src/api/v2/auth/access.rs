@@ -8,9 +8,9 @@ use http::{HeaderMap, Method, Request, header};
 
 use super::model::{GUEST, ROOT, User};
 use super::records;
-use crate::api::http::user::basic;
-use crate::api::node::Tasks;
-use crate::api::v2::refusal::Refusal;
+use crate::http::user::basic;
+use crate::node::Tasks;
+use crate::v2::refusal::Refusal;
 
 /// Hashes a v2 user's password with bcrypt, on another thread.
 pub(super) async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, Refusal> {
@@ -51,10 +51,10 @@ fn caller(headers: &HeaderMap) -> Caller {
 
 /// An HTTP request extension in which authentication stores the user's name, for the audit log.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ProvenUser(pub(crate) Arc<OnceLock<Arc<str>>>);
+pub struct ProvenUser(pub Arc<OnceLock<Arc<str>>>);
 
 /// Stores the user's name for the audit log, if the request has a [`ProvenUser`] extension to hold it.
-pub(in crate::api::v2) fn report_user(request: &Request<Bytes>, name: &str) {
+pub(in crate::v2) fn report_user(request: &Request<Bytes>, name: &str) {
     if let Some(ProvenUser(user)) = request.extensions().get() {
         user.get_or_init(|| name.into());
     }
@@ -76,7 +76,7 @@ async fn user<N: Tasks>(
 }
 
 /// Whether a request has the rights of root. Always true while v2's authentication is disabled.
-pub(in crate::api) async fn is_root<N: Tasks>(node: &Rc<N>, request: &Request<Bytes>) -> bool {
+pub(crate) async fn is_root<N: Tasks>(node: &Rc<N>, request: &Request<Bytes>) -> bool {
     if !node.published().view.v2_auth_enabled() {
         return true;
     }
@@ -89,7 +89,7 @@ pub(in crate::api) async fn is_root<N: Tasks>(node: &Rc<N>, request: &Request<By
 }
 
 /// Whether a request may read or write a key, and with `recursive` all below it. As in etcd, `recursive` is ignored for guests.
-pub(in crate::api::v2) async fn is_permitted<N: Tasks>(
+pub(in crate::v2) async fn is_permitted<N: Tasks>(
     node: &Rc<N>,
     request: &Request<Bytes>,
     key: &str,

@@ -11,14 +11,14 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use model::{GUEST, Malformed, ROOT, Role, User, conflict};
+use urd_rpc::responses;
 use urd_store::View;
 use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action, Error, ErrorCode};
 
 use super::refusal::{Outcome, Refusal, finish, refusal};
 use super::{guard, json};
-use crate::api::http::paths::below;
-use crate::api::node::{Log, linearizable};
-use crate::rpc::responses;
+use crate::http::paths::below;
+use crate::node::{Log, linearizable};
 
 /// Most attempts to update a user or a role. An attempt fails if another request has changed the same one meanwhile.
 const ATTEMPTS: usize = 16;

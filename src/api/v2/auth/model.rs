@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use http::StatusCode;
 use serde_json::Value;
 
-use crate::api::v2::json;
-use crate::api::v2::refusal::{Refusal, refusal};
+use crate::v2::json;
+use crate::v2::refusal::{Refusal, refusal};
 
 /// The name of the root user, and of the role with all permissions. The role has no record and cannot be changed.
 pub(super) const ROOT: &str = "root";
@@ -214,7 +214,7 @@ fn push_names(text: &mut String, names: &Names) {
 
 /// Parses the first JSON value of a body and ignores the rest, as Go's decoder does.
 fn first_value(body: &[u8]) -> Result<Value, Malformed> {
-    crate::rpc::body::check_json_values(body).map_err(|_| Malformed)?;
+    urd_rpc::body::check_json_values(body).map_err(|_| Malformed)?;
     let mut values = serde_json::Deserializer::from_slice(body).into_iter::<Value>();
     values.next().and_then(Result::ok).ok_or(Malformed)
 }

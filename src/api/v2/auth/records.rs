@@ -9,8 +9,8 @@ use urd_store::View;
 use urd_store::v2::{self, Action, Error, Path};
 
 use super::model::{ROOT, Role, User};
-use crate::api::node::Log;
-use crate::api::v2::refusal::{Refusal, refusal};
+use crate::node::Log;
+use crate::v2::refusal::{Refusal, refusal};
 
 pub(super) const USERS: &str = "/users";
 pub(super) const ROLES: &str = "/roles";

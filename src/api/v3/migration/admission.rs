@@ -10,26 +10,26 @@ use prost::Message;
 use urd_base::error::{Rejected, Unavailable};
 use urd_client::{Metadata, Raw};
 use urd_proto::etcdserverpb::AuthenticateRequest;
+use urd_rpc::Secret;
+use urd_rpc::call::Call;
+use urd_rpc::encoded::Encoded;
+use urd_rpc::method::Method;
+use urd_rpc::status::{AUTH_NOT_ENABLED, Code, Status};
 
 use super::common::{ASK_TIMEOUT, NO_CLIENT, within};
 use super::status;
-use crate::api::node::{Node, Serve, State, Tasks};
-use crate::auth::Secret;
-use crate::rpc::call::Call;
-use crate::rpc::encoded::Encoded;
-use crate::rpc::method::Method;
-use crate::rpc::status::{AUTH_NOT_ENABLED, Code, Status};
+use crate::node::{Node, Serve, State, Tasks};
 
 /// Whether callers may need credentials although authentication is disabled here: a migration has not copied etcd's users yet.
 #[inline]
-pub(in crate::api) fn is_closed<N: State>(node: &N) -> bool {
+pub(crate) fn is_closed<N: State>(node: &N) -> bool {
     let migration = &node.state().migration;
     migration.is_incomplete() && !migration.has_users() && !node.is_auth_enabled()
 }
 
 /// Handles a call while a migration has not copied etcd's users yet. Serves health checks, forwards logins to etcd, serves
 /// administrative calls if etcd authorizes the caller, and refuses all others.
-pub(in crate::api::v3) fn admit<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
+pub(in crate::v3) fn admit<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     match call.method {
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => return serve(node, call),
         Method::Authenticate

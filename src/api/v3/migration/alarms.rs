@@ -16,11 +16,11 @@ use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, LeaseRevokeRequest, LeaseRevokeResponse,
 };
+use urd_rpc::method::Method;
+use urd_rpc::status::Status;
 
 use super::common::ASK_TIMEOUT;
-use crate::api::node::Tasks;
-use crate::rpc::method::Method;
-use crate::rpc::status::Status;
+use crate::node::Tasks;
 
 /// Marks the alarms that Urd raises at etcd to stop its writes: their made-up member ids begin with "urd" and a zero byte.
 const MARK: u64 = 0x7572_6400_0000_0000;

@@ -4,12 +4,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use urd_client::Client;
+use urd_rpc::status::Status;
 use urd_store::mirror::Phase;
 
 use super::alarms;
 use super::switch::{SWITCH_TIMEOUT, go_back};
-use crate::api::node::Log;
-use crate::rpc::status::Status;
+use crate::node::Log;
 
 /// Interval at which the leader checks the alarms with which a migration stops the writes of the source etcd.
 const INTERVAL: Duration = Duration::from_secs(3);

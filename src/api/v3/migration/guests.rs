@@ -11,15 +11,15 @@ use futures_lite::future::or;
 use urd_base::error::Unavailable;
 use urd_client::Client;
 use urd_proto::etcdserverpb::RangeRequest;
+use urd_rpc::call::Call;
+use urd_rpc::method::Method;
+use urd_rpc::status::Status;
 use urd_store::mirror::Phase;
 
 use super::super::access;
 use super::passing::is_for_etcd;
-use crate::api::node::{Node, Serve, after};
-use crate::api::v3::requests::decode;
-use crate::rpc::call::Call;
-use crate::rpc::method::Method;
-use crate::rpc::status::Status;
+use crate::node::{Node, Serve, after};
+use crate::v3::requests::decode;
 
 /// How long a call that is not forwarded to etcd waits to learn whether etcd has authentication enabled.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,7 +28,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Serves a call while this cluster has authentication disabled. If the migration's source etcd has enabled it, the call waits
 /// until etcd's users are copied, and is then authenticated. Calls that may see stale data do not wait.
-pub(in crate::api::v3) fn admit_guest<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
+pub(in crate::v3) fn admit_guest<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     let migration = &node.state().migration;
     let is_followed = migration.progress().phase != Some(Phase::Aborted);
     let Some(client) = migration.client().filter(|_| is_followed && !may_lag(&call)).cloned()

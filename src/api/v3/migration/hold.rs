@@ -14,15 +14,15 @@ use urd_client::Client;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_proto::etcdserverpb::{LeaseLeasesRequest, LeaseLeasesResponse};
 use urd_proto::urdpb::Remains;
+use urd_rpc::method::Method;
+use urd_rpc::reply::Reply;
+use urd_rpc::status::Status;
 use urd_store::command::Kind;
 use urd_store::mirror::{Release, Step};
 
 use super::common::{ASK_TIMEOUT, within};
 use super::switch::{newest, propose, refused};
-use crate::api::node::{Leader, Log, Tasks, after};
-use crate::rpc::method::Method;
-use crate::rpc::reply::Reply;
-use crate::rpc::status::Status;
+use crate::node::{Leader, Log, Tasks, after};
 
 /// How long a client's request about a migrated lease waits for etcd to report the lease's TTL.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const LEASES_AT_ONCE: usize = 256;
 
 /// Revokes a migrated lease, unless its holder still renews it at etcd: that holder would never learn of the revocation.
-pub(in crate::api::v3) fn revoke<N: Leader>(
+pub(in crate::v3) fn revoke<N: Leader>(
     node: &Rc<N>,
     id: LeaseId,
     message: Bytes,
@@ -52,7 +52,7 @@ pub(in crate::api::v3) fn revoke<N: Leader>(
 
 /// The seconds that a lease has left, given its TTL in this cluster (`here`). `None` if it does not exist here. A lease that
 /// clients may still renew at etcd has at least its TTL at etcd, or one second if etcd does not respond.
-pub(in crate::api::v3) async fn remaining<N: Tasks>(
+pub(in crate::v3) async fn remaining<N: Tasks>(
     node: &N,
     id: LeaseId,
     here: Option<i64>,

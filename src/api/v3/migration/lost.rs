@@ -9,12 +9,12 @@ use urd_base::ids::LeaseId;
 use urd_base::limits::{LEASE_TTL_MAX, NUMBER_MAX};
 use urd_base::version::Feature;
 use urd_proto::urdpb::{Check, FinishRequest, FinishResponse};
+use urd_rpc::status::{Code, Status};
 use urd_store::mirror::{End, Failover};
 
 use super::common::{ASK_TIMEOUT, NO_CLIENT, why_incomplete, within};
 use super::switch::{newest, refused, take_over};
-use crate::api::node::{Log, linearizable};
-use crate::rpc::status::{Code, Status};
+use crate::node::{Log, linearizable};
 
 pub(super) async fn finish<N: Log>(
     node: &Rc<N>,

@@ -30,23 +30,22 @@ use std::rc::Rc;
 use bytes::Bytes;
 use urd_base::error::Rejected;
 use urd_proto::urdpb;
+use urd_rpc::encoded::Encoded;
+use urd_rpc::method::Method;
+use urd_rpc::reply::Reply;
+use urd_rpc::status::Status;
 use urd_store::mirror::Phase;
 
-use self::common::{NO_CLIENT, within};
-use super::requests::decode;
-use crate::api::node::{Leader, Log, Node, State, Upkeep};
-use crate::rpc::encoded::Encoded;
-use crate::rpc::method::Method;
-use crate::rpc::reply::Reply;
-use crate::rpc::status::Status;
-
 pub(super) use self::admission::admit;
-pub(in crate::api) use self::admission::is_closed;
-pub(in crate::api) use self::common::why_incomplete;
+pub(crate) use self::admission::is_closed;
+pub(crate) use self::common::why_incomplete;
+use self::common::{NO_CLIENT, within};
 pub use self::guard::guard;
 pub(super) use self::guests::admit_guest;
 pub use self::passing::catch_up;
 pub(super) use self::passing::{is_for_etcd, pass_on};
+use super::requests::decode;
+use crate::node::{Leader, Log, Node, State, Upkeep};
 
 /// Whether a call must fail during a migration, because the data that it needs are incomplete.
 pub(super) fn lacks_data<N: State>(node: &N, method: Method) -> bool {
@@ -67,7 +66,7 @@ pub(super) fn lacks_data<N: State>(node: &N, method: Method) -> bool {
 }
 
 /// For health checks: why a migration blocks linearizable reads on this member, if it does. Never reveals etcd's address.
-pub(in crate::api) async fn find_obstacle<N: Log>(node: &Rc<N>) -> Option<&'static str> {
+pub(crate) async fn find_obstacle<N: Log>(node: &Rc<N>) -> Option<&'static str> {
     let migration = &node.state().migration;
     if !migration.is_on() || migration.is_incomplete() {
         return why_incomplete(&**node);

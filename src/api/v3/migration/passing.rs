@@ -17,6 +17,10 @@ use urd_base::error::{Rejected, Unavailable};
 use urd_base::ids::LeaseId;
 use urd_client::{CALL_TIMEOUT, Client, Raw};
 use urd_proto::etcdserverpb::{LeaseTimeToLiveRequest, ResponseHeader};
+use urd_rpc::call::Call;
+use urd_rpc::encoded::Encoded;
+use urd_rpc::method::Method;
+use urd_rpc::status::{Code, Status};
 use urd_store::command::Command;
 use urd_store::mirror::Phase;
 use urd_store::{self as store, View};
@@ -24,19 +28,15 @@ use urd_store::{self as store, View};
 use super::super::lease;
 use super::common::NO_CLIENT;
 use super::{alarms, switch};
-use crate::api::node::{Log, Node, Serve, State, Tasks, after, linearizable};
-use crate::api::v3::requests::{decode, decode_txn};
-use crate::rpc::call::Call;
-use crate::rpc::encoded::Encoded;
-use crate::rpc::method::Method;
-use crate::rpc::status::{Code, Status};
+use crate::node::{Log, Node, Serve, State, Tasks, after, linearizable};
+use crate::v3::requests::{decode, decode_txn};
 
 /// Pause before a forwarded write is retried, if etcd has rejected it because `urdctl migrate finish` has stopped etcd's writes.
 const STOPPED_PAUSE: Duration = Duration::from_millis(20);
 const STOPPED_PAUSES_MAX: u32 = 100;
 
 /// Whether a request goes to etcd while this cluster follows it.
-pub(in crate::api::v3) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
+pub(in crate::v3) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
     match method {
         Method::Txn => decode_txn(message).is_ok_and(|request| !store::is_read_only(&request)),
         Method::Put
@@ -63,7 +63,7 @@ pub(in crate::api::v3) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
 }
 
 /// Forwards a call to etcd, and sends etcd's response. If the migration ends meanwhile, the call goes to `serve`.
-pub(in crate::api::v3) fn pass_on<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
+pub(in crate::v3) fn pass_on<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     // Forward nothing until etcd's data, with its users, are copied. This member must check the caller's permissions itself,
     // because etcd sees only the user of `--migrate-from-user`.
     if !node.state().migration.has_copied() {

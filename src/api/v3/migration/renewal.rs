@@ -9,7 +9,7 @@ use urd_base::ids::LeaseId;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_store::mirror::Phase;
 
-use crate::api::node::{Leader, Tasks};
+use crate::node::{Leader, Tasks};
 
 /// Renews a lease: at etcd while this cluster follows it, otherwise at this cluster's leader.
 pub fn renew<N: Leader>(node: &Rc<N>, id: LeaseId) -> oneshot::Receiver<LeaseResponse> {

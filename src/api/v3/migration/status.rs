@@ -4,15 +4,15 @@ use futures_lite::future::zip;
 use urd_client::Client;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::urdpb::{self, Remains, StatusResponse};
+use urd_rpc::method::Method;
+use urd_rpc::status::Status;
 use urd_store::mirror::Phase;
 
 use super::common::{ASK_TIMEOUT, NO_CLIENT, within};
 use super::switch::newest;
 use super::{alarms, hold};
-use crate::api::node::{Leader, State};
 use crate::migrate::watchers;
-use crate::rpc::method::Method;
-use crate::rpc::status::Status;
+use crate::node::{Leader, State};
 
 pub(super) async fn status<N: Leader>(node: &N) -> StatusResponse {
     let migration = &node.state().migration;

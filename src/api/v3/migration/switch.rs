@@ -27,19 +27,19 @@ use urd_proto::etcdserverpb::{
     AlarmType, HashKvRequest, HashKvResponse, RangeRequest, RangeResponse,
 };
 use urd_proto::urdpb::{Check, FinishResponse};
+use urd_rpc::fair::Share;
+use urd_rpc::method::Method;
+use urd_rpc::reply::response_to;
+use urd_rpc::status::{Code, Status};
 use urd_store::command::Kind;
 use urd_store::mirror::{End, Finish, MirrorRequest, Phase, SetPhase, Step, TakeOver};
 
 use super::super::maintenance;
 use super::alarms;
 use super::common::{NO_CLIENT, why_incomplete};
-use crate::api::node::{Log, State, Tasks, Upkeep, after};
-use crate::api::quota;
-use crate::fair::Share;
 use crate::migrate::watchers;
-use crate::rpc::method::Method;
-use crate::rpc::reply::response_to;
-use crate::rpc::status::{Code, Status};
+use crate::node::{Log, State, Tasks, Upkeep, after};
+use crate::quota;
 
 /// Timeout of switching writes from etcd to this cluster. If the switching member stops midway, the leader undoes the switch.
 pub(super) const SWITCH_TIMEOUT: Duration = Duration::from_secs(10);

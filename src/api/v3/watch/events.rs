@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
 use urd_proto::etcdserverpb::WatchResponse;
+use urd_rpc::encoded::Encoded;
+use urd_rpc::fair::{Memory, counted};
 use urd_store::View;
 use urd_store::watch::{Change, EventField};
 
 use super::range::Options;
-use crate::fair::{Memory, counted};
-use crate::rpc::encoded::Encoded;
 
 /// Encoded events of at least this size are shared between responses. Shorter ones are copied into each, which is faster.
 pub(super) const SHARED_BYTES_MIN: usize = 16 * 1024;

@@ -21,6 +21,7 @@ use slab::Slab;
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
+use urd_rpc::fair::{Level, Memory};
 use urd_store::View;
 use urd_store::auth::Caller;
 
@@ -29,10 +30,8 @@ use super::groups::{Groups, Member};
 use super::outbox::{NO_WATCH_ID, Output};
 use super::range::{Options, Range};
 use super::sizes::{OUTBOX_BYTES_MAX, Sizes};
-use super::stream::{Progress, State, Stream, Watcher};
-use crate::fair::{Level, Memory};
-
 pub use super::stream::Owner;
+use super::stream::{Progress, State, Stream, Watcher};
 
 /// Watchers that one step of `interval` checks for progress notifications. The shard does other work between steps.
 const INTERVAL_WATCHERS: usize = 4096;

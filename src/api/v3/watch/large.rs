@@ -13,13 +13,13 @@ use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::WatchResponse;
+use urd_rpc::fair::{Level, Memory, counted};
 use urd_store::View;
 use urd_store::watch::{CHANGE_COST_BYTES, Change, EventField, Position, walk_changes};
 
 pub(super) use self::send::send;
 use super::range::{Options, Range};
 use super::sizes::STEP_BYTES;
-use crate::fair::{Level, Memory, counted};
 
 /// Smallest size requested for a part of a large watch response. Small parts would waste CPU: under memory pressure, an event
 /// that spans several parts is encoded again for each.

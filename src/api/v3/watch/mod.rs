@@ -8,7 +8,7 @@ mod deliver;
 mod events;
 mod few;
 mod groups;
-pub(crate) mod hub;
+pub mod hub;
 mod large;
 mod outbox;
 mod range;
@@ -26,24 +26,23 @@ use futures_lite::future::{BoxedLocal, or};
 use urd_base::error::{Rejected, Unavailable};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use urd_rpc::call::Credentials;
+use urd_rpc::fair::Share;
+use urd_rpc::method::Method;
+use urd_rpc::reply::{Reply, ReplyStream};
+use urd_rpc::status::{Code, Status};
 use urd_store::View;
 use urd_store::auth::Caller;
 
+pub use self::events::Outgoing;
+pub use self::hub::{Hub, Owner, Watched, watched_keys};
 use self::large::Large;
 use self::outbox::Output;
 use self::stream::End;
 use super::access;
 use super::requests::decode;
 use super::waits::end_without_leader;
-use crate::api::node::{Leader, Tasks, Watching};
-use crate::fair::Share;
-use crate::rpc::call::Credentials;
-use crate::rpc::method::Method;
-use crate::rpc::reply::{Reply, ReplyStream};
-use crate::rpc::status::{Code, Status};
-
-pub use self::events::Outgoing;
-pub use self::hub::{Hub, Owner, Watched, watched_keys};
+use crate::node::{Leader, Tasks, Watching};
 
 /// Requests that a stream takes before other tasks run.
 const REQUESTS_PER_PASS: usize = 64;

@@ -10,10 +10,10 @@ use prost::Message;
 use prost::encoding::int64;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchResponse};
+use urd_rpc::encoded::{Encoded, Frames};
 
 use super::events::{Outgoing, Part, SHARED_BYTES_MIN};
 use super::large::Large;
-use crate::rpc::encoded::{Encoded, Frames};
 
 /// The watch id of responses about no watcher or about all of them: etcd's `InvalidWatchID`.
 pub(super) const NO_WATCH_ID: i64 = -1;

@@ -7,10 +7,10 @@ use std::task::Waker;
 use bytes::Bytes;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::WatchResponse;
+use urd_rpc::status::Status;
 use urd_store::auth::Auth;
 
 use super::outbox::Outbox;
-use crate::rpc::status::Status;
 
 /// When compaction ends a watcher, its id stays reserved until the client cancels it. A stream reserves at most this many ids.
 const RETIRED_MAX: usize = 4096;

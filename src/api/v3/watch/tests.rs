@@ -14,6 +14,7 @@ use urd_proto::etcdserverpb::{
 };
 use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
+use urd_rpc::fair::Memory;
 use urd_store::auth::{self, Caller};
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::watch::{event, for_each_change};
@@ -21,7 +22,6 @@ use urd_store::{Store, View};
 
 use super::hub::{Hub, Owner};
 use super::outbox::Output;
-use crate::fair::Memory;
 
 struct World {
     store: Store,

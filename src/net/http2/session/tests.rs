@@ -1,12 +1,12 @@
 //! A session without sockets, frame by frame.
 
 use urd_proto::http2::hpack::put_literal;
+use urd_rpc::Encoded;
 
 use super::super::guard::{Guard, Limits};
 use super::super::incoming::KEPT_BYTES;
 use super::*;
-use crate::net::options::BODIES_BYTES_MAX;
-use crate::rpc::Encoded;
+use crate::options::BODIES_BYTES_MAX;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const CALL: u8 = flag::END_HEADERS;

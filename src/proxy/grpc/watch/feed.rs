@@ -10,8 +10,8 @@ use urd_proto::etcdserverpb::WatchCreateRequest;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::mvccpb::Event;
 
-use crate::proxy::grpc::namespace::Namespace;
-use crate::proxy::grpc::users::Identity;
+use crate::grpc::namespace::Namespace;
+use crate::grpc::users::Identity;
 
 /// Bytes of recent events that a shared watch buffers for watchers that lag or begin in the past.
 pub(super) const WINDOW_BYTES_MAX: usize = 1 << 20;

@@ -15,19 +15,19 @@ use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
 
 use slab::Slab;
+use urd_api::v3::watch::{Outgoing, watched_keys};
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{
     ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
     WatchResponse,
 };
+use urd_rpc::waker::WakerSlot;
+use urd_rpc::{Encoded, Status};
 
 use super::feed::{Arriving, Feed, Lagging, State, Topic};
-use crate::api::v3::watch::{Outgoing, watched_keys};
-use crate::proxy::grpc::namespace::Namespace;
-use crate::proxy::grpc::users::Identity;
-use crate::rpc::waker::WakerSlot;
-use crate::rpc::{Encoded, Status};
+use crate::grpc::namespace::Namespace;
+use crate::grpc::users::Identity;
 
 /// The watch id of responses that belong to no watcher, or to all: etcd's `InvalidWatchID`.
 pub(super) const NO_WATCH_ID: i64 = -1;

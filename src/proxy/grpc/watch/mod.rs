@@ -15,19 +15,19 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_lite::future::or;
 use prost::Message;
+use urd_api::node::after;
+use urd_api::v3::requests::decode;
+use urd_api::v3::watch::{send, watched_keys};
 use urd_base::error::Unavailable;
 use urd_client::{Metadata, Raw, Responses};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use urd_rpc::{Code, Method, ReplyStream, Status};
 use urd_runtime as runtime;
 
 use self::hub::Hub;
 use super::proxy::{Proxy, is_transient};
 use super::users::Identity;
-use crate::api::node::after;
-use crate::api::v3::requests::decode;
-use crate::api::v3::watch::{send, watched_keys};
-use crate::rpc::{Code, Method, ReplyStream, Status};
 
 /// Most requests that one poll of a client's watch stream handles.
 const POLL_REQUESTS: usize = 64;

@@ -9,7 +9,7 @@ use urd_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse}
 use urd_proto::mvccpb::{Event, KeyValue};
 
 use super::hub::Hub;
-use crate::proxy::grpc::users::Identity;
+use crate::grpc::users::Identity;
 
 const UPSTREAM: usize = 0;
 

@@ -5,10 +5,10 @@ use std::task::{Context, Poll};
 
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchCancelRequest, WatchRequest, WatchResponse};
+use urd_rpc::Status;
 
 use super::feed::{ALL_BYTES_MAX, BATCH_BYTES_MAX, State, WINDOW_BYTES_MAX};
 use super::hub::{Hub, NO_WATCH_ID, Watcher, make_ready};
-use crate::rpc::Status;
 
 impl Hub {
     pub fn next_request(&mut self, upstream: usize) -> Option<WatchRequest> {

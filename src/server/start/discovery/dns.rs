@@ -11,11 +11,11 @@ use urd_base::url::{Url, texts};
 use urd_client::dns::{self, Server};
 use urd_config::discovery::Domain;
 use urd_config::{Config, InitialCluster};
+use urd_system::stop::Stop;
 
 use super::error::DnsError;
-use crate::server::error::RunError;
-use crate::server::start::resolver::Resolver;
-use crate::system::stop::Stop;
+use crate::error::RunError;
+use crate::start::resolver::Resolver;
 
 const SERVICE: &str = "etcd-server";
 /// Timeout of the SRV lookups, for all domains in the resolver's search list together.

@@ -9,23 +9,23 @@ use urd_base::tls;
 use urd_base::url::Url;
 use urd_client::tls::Identity;
 use urd_client::{Client, Source, Timing};
+use urd_system::stop::Stop;
 
-use crate::server::error::RunError;
-use crate::system::stop::Stop;
+use crate::error::RunError;
 
 /// Timeout of asking peers whether they run etcd. Short, since a new cluster's first start may spend it on peers that are not up.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// A peer's JSON response to `GET /version`.
 #[derive(Deserialize)]
-pub(in crate::server) struct Versions {
+pub(crate) struct Versions {
     etcdserver: String,
     /// Only Urd sends this field, so a peer without it is etcd.
     urdcluster: Option<u64>,
 }
 
 impl Versions {
-    pub(in crate::server) fn is_urd(&self) -> bool {
+    pub(crate) fn is_urd(&self) -> bool {
         self.urdcluster.is_some()
     }
 }
@@ -34,10 +34,7 @@ impl Versions {
 type Responses = Vec<(String, Result<Versions, String>)>;
 
 /// Asks each of the peer URLs for `/version`. Fails if there are none, or if the certificates cannot be loaded.
-pub(in crate::server) fn ask_versions(
-    endpoints: Vec<Url>,
-    tls: tls::Settings,
-) -> Result<Responses, String> {
+pub(crate) fn ask_versions(endpoints: Vec<Url>, tls: tls::Settings) -> Result<Responses, String> {
     if endpoints.is_empty() {
         return Err("there is no peer URL".to_owned());
     }

@@ -23,10 +23,10 @@ use urd_config::discovery::Registry;
 use urd_config::{ClusterState, Config, InitialCluster};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::mvccpb::KeyValue;
+use urd_system::stop::Stop;
 
 use super::error::TokenError;
-use crate::server::error::RunError;
-use crate::system::stop::Stop;
+use crate::error::RunError;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const PUT: &str = "/etcdserverpb.KV/Put";

@@ -13,10 +13,10 @@ use bytes::Bytes;
 use fastrand::Rng;
 use http::{Request, Response};
 use serde_json::Value;
-use urd::api::v3;
-use urd::rpc::cors::Origins;
-use urd::rpc::gateway::{self, Settings};
-use urd::rpc::{Body, Client, Pieces};
+use urd_api::v3;
+use urd_rpc::cors::Origins;
+use urd_rpc::gateway::{self, Settings};
+use urd_rpc::{Body, Client, Pieces};
 
 use super::node::Member;
 use super::target::Target;

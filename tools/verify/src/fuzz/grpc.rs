@@ -11,13 +11,13 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use fastrand::Rng;
 use prost::Message;
-use urd::api::v3;
-use urd::net::probe;
-use urd::rpc::{
+use urd_api::v3;
+use urd_net::probe;
+use urd_proto::etcdserverpb::WatchResponse;
+use urd_rpc::{
     Call, Cancelled, Credentials, Encoded, Event, Method, Proven, Reply, ReplyStream, Respond,
     Status,
 };
-use urd_proto::etcdserverpb::WatchResponse;
 
 use super::node::Member;
 use super::target::Target;

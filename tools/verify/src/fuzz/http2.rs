@@ -4,13 +4,13 @@
 //! ([`plan`]). The session is checked after each piece, and a client parses what it sends.
 
 use fastrand::Rng;
-use urd::net::probe::{Effect, Probe};
+use urd_net::probe::{Effect, Probe};
 use urd_proto::http2::frame::{HEAD_BYTES, Head, PAYLOAD_BYTES_MAX, flag, kind};
 use urd_proto::http2::hpack::{Decoder, Fields, TABLE_BYTES_DEFAULT, put_literal, put_string};
+use urd_tools::grpc::request_head::{HeadEncoder, RequestHead};
 
 use super::target::Target;
 use super::{Outcome, mutate, samples};
-use urd_tools::grpc::request_head::{HeadEncoder, RequestHead};
 
 /// Maximum number of streams, low enough for inputs to reach it.
 const STREAMS_MAX: u32 = 6;

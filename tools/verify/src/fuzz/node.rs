@@ -12,20 +12,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use urd::api::limits::{Limits, Roles};
-use urd::api::member_report::Reported;
-use urd::api::node::{Leader, Log, State, Tasks, Upkeep, V2Response, Watching};
-use urd::api::read::Read;
-use urd::api::state::ShardState;
-use urd::api::v2;
-use urd::api::v3::watch::Hub;
-use urd::api::v3::{self, answers};
-use urd::auth::{Authenticator, Tokens};
-use urd::fair::Turns;
-use urd::migrate::Migration;
-use urd::rpc::cors::Origins;
-use urd::rpc::slow::{SlowCalls, SlowLog};
-use urd::rpc::{Reply, Respond};
+use urd_api::auth::{Authenticator, Tokens};
+use urd_api::limits::{Limits, Roles};
+use urd_api::member_report::Reported;
+use urd_api::migrate::Migration;
+use urd_api::node::{Leader, Log, State, Tasks, Upkeep, V2Response, Watching};
+use urd_api::read::Read;
+use urd_api::state::ShardState;
+use urd_api::v2;
+use urd_api::v3::watch::Hub;
+use urd_api::v3::{self, answers};
 use urd_base::error::Error;
 use urd_base::identity::Identity;
 use urd_base::ids::{ClusterId, LeaseId, MemberId, Term};
@@ -33,6 +29,10 @@ use urd_base::limits;
 use urd_base::traffic::PeerTraffic;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_member::published::Published;
+use urd_rpc::cors::Origins;
+use urd_rpc::fair::Turns;
+use urd_rpc::slow::{SlowCalls, SlowLog};
+use urd_rpc::{Reply, Respond};
 use urd_store::command::{Batch, BatchBuilder, Command, Kind};
 use urd_store::{self as store, HashKv, Outcome, Response, Store};
 
@@ -381,7 +381,7 @@ impl Upkeep for Member {
 
     fn count_range(&self) {}
 
-    fn measure(&self, _: urd::api::node::Measured, _: Duration) {}
+    fn measure(&self, _: urd_api::node::Measured, _: Duration) {}
 
     fn snapshot_begun(&self) -> u64 {
         0
@@ -395,7 +395,7 @@ impl Upkeep for Member {
         Arc::default()
     }
 
-    fn samples(&self, _: i64) -> Vec<urd::api::samples::Sample> {
+    fn samples(&self, _: i64) -> Vec<urd_api::samples::Sample> {
         Vec::new()
     }
 

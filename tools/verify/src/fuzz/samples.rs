@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use prost::Message;
-use urd::rpc::Method;
 use urd_base::ids::{Index, Term};
 use urd_base::version::UNDERSTOOD;
 use urd_proto::authpb::Permission;
@@ -22,6 +21,7 @@ use urd_proto::v3electionpb::{
     CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest,
 };
 use urd_proto::v3lockpb::{LockRequest, UnlockRequest};
+use urd_rpc::Method;
 use urd_store::command::{
     Batch, BatchBuilder, ClusterVersion, Command, Downgrade, LeaseCheckpoints, LeaseExpiry,
     MemberAdd,

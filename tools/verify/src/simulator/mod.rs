@@ -15,7 +15,7 @@
 //!   members were damaged, the cluster may stop; then it gets the sound files back. A member whose disk has reported writes as
 //!   durable and lost them is replaced: that member may lose data, the cluster may not.
 //!
-//! Some seeds draw a small quota. Members refuse writes and raise the alarm by the services' own rules (`urd::api::quota`), the
+//! Some seeds draw a small quota. Members refuse writes and raise the alarm by the services' own rules (`urd_api::quota`), the
 //! operator frees space (`cluster/operator`). In the end a put must succeed, as in every run. Half of the seeds draw [`sites`],
 //! where rare decisions of the product become frequent. A report counts both.
 //!
@@ -53,11 +53,10 @@ use std::ops::AddAssign;
 
 use urd_proto::mvccpb::Event;
 
-use crate::checkers::history::Operation;
-
 pub use self::faults::{Counts, Fault};
 pub use self::settings::{Canary, Faults, Links, Outage, Settings, Space, Time};
 pub use self::sites::Site;
+use crate::checkers::history::Operation;
 
 /// The result of a run, or the sum of many.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

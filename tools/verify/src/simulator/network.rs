@@ -6,9 +6,9 @@ use std::fmt::Display;
 use fastrand::Rng;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
-use urd::peer::probe;
-use urd::peer::probe::Received;
 use urd_base::ids::MemberId;
+use urd_peer::probe;
+use urd_peer::probe::Received;
 
 use super::settings::{Links, Time};
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use raft::eraftpb::Message;
-use urd::api::v3::watch::Hub;
+use urd_api::v3::watch::Hub;
 use urd_base::history::DiskId;
 use urd_base::ids::MemberId;
 use urd_base::version::Feature;

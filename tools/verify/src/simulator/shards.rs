@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use slab::Slab;
-use urd::api::quota;
-use urd::rpc::status::Status;
+use urd_api::quota;
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::ids::{LeaseId, MemberId};
 use urd_member::batches::Batches;
@@ -16,6 +15,7 @@ use urd_member::lease_request::LeaseRequest;
 use urd_member::published::Published;
 use urd_member::{Event, Response, ShardRequest};
 use urd_proto::etcdserverpb::{Member as Record, RangeRequest};
+use urd_rpc::status::Status;
 use urd_store::command::{BatchBuilder, Command};
 use urd_store::{self as store, Outcome, v2};
 use urd_wal::disk::memory::MemoryDisk;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use fastrand::Rng;
 use prost::Message;
-use urd::api::v3::watch::Owner;
+use urd_api::v3::watch::Owner;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use urd_store::auth::Caller;

@@ -313,3 +313,13 @@ fn outputs_are_compared() {
     assert!(!fits("a b c", "a b"));
     assert!(!fits("a b", "a ... c"));
 }
+
+#[test]
+fn each_command_has_a_manual_page() {
+    let directory = tempfile::tempdir().unwrap();
+    let status = Command::new(Program::Subject.path()).arg("manual").arg(directory.path()).status();
+    assert!(status.unwrap().success());
+    let page = |name| fs::read_to_string(directory.path().join(name)).unwrap().replace('\\', "");
+    assert!(page("urd.1").contains("--listen-client-urls"));
+    assert!(page("urd-grpc-proxy-start.1").contains("--namespace"));
+}

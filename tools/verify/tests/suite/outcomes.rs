@@ -1,7 +1,7 @@
 //! The tools' client and the server agree on the errors after which a write may have been applied.
 
-use urd::rpc::status::Status;
 use urd_base::error::Unavailable;
+use urd_rpc::status::Status;
 use urd_tools::grpc::status::{Code, leaves_outcome_open};
 
 #[test]

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use futures_lite::FutureExt;
 use urd_base::error::Unavailable;
 use urd_base::limits;
+use urd_rpc::fair::{Credit, Share};
+use urd_rpc::reply::ReplyStream;
+use urd_rpc::status::{Code, Status};
 
 use super::{Large, PART_BYTES_MIN};
-use crate::api::node::Tasks;
-use crate::api::v3::watch::groups::Member;
-use crate::api::v3::watch::stream::End;
-use crate::fair::{Credit, Share};
-use crate::rpc::reply::ReplyStream;
-use crate::rpc::status::{Code, Status};
+use crate::node::Tasks;
+use crate::v3::watch::groups::Member;
+use crate::v3::watch::stream::End;
 
 /// Sends the events of one large revision to a watcher. Cancels the watcher if a response is larger than clients accept.
-pub(in crate::api::v3::watch) async fn send<N: Tasks>(
+pub(in crate::v3::watch) async fn send<N: Tasks>(
     node: &N,
     key: usize,
     mut large: Box<Large>,

@@ -13,12 +13,12 @@ use bytes::Bytes;
 use fastrand::Rng;
 use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
-use urd::api::member_report::MemberReport;
-use urd::peer::probe::{self, Received};
-use urd::server::admission::wire;
-use urd::server::start::member_list::{self, MemberList};
+use urd_api::member_report::MemberReport;
 use urd_base::ids::MemberId;
 use urd_member::peer_request::{HistoryHash, Kind, PeerRequest, PeerResponse};
+use urd_peer::probe::{self, Received};
+use urd_server::admission::wire;
+use urd_server::start::member_list::{self, MemberList};
 
 use self::member::Member;
 use self::piece::{OWN, Piece, any_type, local};

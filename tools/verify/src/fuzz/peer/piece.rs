@@ -3,8 +3,8 @@
 use fastrand::Rng;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
-use urd::peer::probe;
 use urd_base::ids::MemberId;
+use urd_peer::probe;
 
 use crate::fuzz::{mutate, protobuf as wire};
 

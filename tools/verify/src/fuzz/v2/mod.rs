@@ -20,9 +20,9 @@ use bytes::Bytes;
 use fastrand::Rng;
 use http::Method;
 use serde_json::Value;
-use urd::api::node::{State, Tasks};
-use urd::net::http1_probe::{self, Client};
-use urd::rpc::{Body, Call, Scope, Service};
+use urd_api::node::{State, Tasks};
+use urd_net::http1_probe::{self, Client};
+use urd_rpc::{Body, Call, Scope, Service};
 use urd_store::command::Command;
 
 use self::request::RequestParts;
@@ -162,11 +162,11 @@ impl Service for Front {
     async fn http(
         self: &Rc<Self>,
         scope: Scope,
-        client: &Rc<urd::rpc::Client>,
+        client: &Rc<urd_rpc::Client>,
         request: http::Request<Bytes>,
     ) -> http::Response<Body> {
         self.methods.borrow_mut().push_back(request.method().clone());
-        urd::api::http::serve(&self.member, scope, client, request).await
+        urd_api::http::serve(&self.member, scope, client, request).await
     }
 }
 

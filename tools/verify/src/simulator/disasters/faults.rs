@@ -1,9 +1,9 @@
 //! The disasters, and the smaller faults between them.
 
-use urd::server::start::bootstrap;
 use urd_base::ids::{Index, Term};
 use urd_member::admission::Role;
 use urd_proto::etcdserverpb::{PutRequest, RangeRequest};
+use urd_server::start::bootstrap;
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::{Store, View};
 

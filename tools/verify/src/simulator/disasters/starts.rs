@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use urd::server::admission::wire;
-use urd::server::start::bootstrap;
 use urd_base::history::DiskId;
 use urd_base::ids::MemberId;
 use urd_base::version::UNDERSTOOD;
@@ -12,6 +10,8 @@ use urd_member::admission::rejoin::{Change, Leader, RejoinRequest};
 use urd_member::admission::{
     Admitted, DiskRecord, Marks, Newcomer, Plan, Request, Response, Role, Running, Step,
 };
+use urd_server::admission::wire;
+use urd_server::start::bootstrap;
 use urd_store::command::Command;
 
 use super::checks::{Bug, Check, Violation};

@@ -1,11 +1,11 @@
 //! The requests of the table: those for keys, watches and leases, and the list of all.
 
 use bytes::Bytes;
-use urd::rpc::Method;
-use urd::rpc::method::Streaming;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
+use urd_rpc::Method;
+use urd_rpc::method::Streaming;
 
 use super::{rows_of_queues, rows_of_root as of_root};
 use crate::harness::grpc::{Raw, get_request, put_request};

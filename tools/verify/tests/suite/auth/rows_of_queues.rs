@@ -1,11 +1,11 @@
 //! The requests of the table for locks and elections. Only root's succeed, so no caller waits for another.
 
 use bytes::Bytes;
-use urd::rpc::Method;
 use urd_proto::v3electionpb::{
     CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest,
 };
 use urd_proto::v3lockpb::{LockRequest, UnlockRequest};
+use urd_rpc::Method;
 
 use super::rows::Asked;
 use crate::harness::grpc::Raw;

@@ -4,9 +4,9 @@
 
 use tokio_stream::StreamExt;
 use tonic::{Code, Status};
-use urd::rpc::Method;
-use urd::rpc::method::Streaming;
 use urd_proto::etcdserverpb as pb;
+use urd_rpc::Method;
+use urd_rpc::method::Streaming;
 
 use super::fixture::{self, PASSWORD};
 use super::record::Record;

@@ -2,10 +2,10 @@
 //! that it is ready.
 
 use tonic::Code;
-use urd::rpc::method::{Method, Streaming};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::grpc_health_v1::health_check_response::ServingStatus;
 use urd_proto::grpc_health_v1::{HealthCheckRequest, HealthCheckResponse};
+use urd_rpc::method::{Method, Streaming};
 
 use super::pair::{follower_of, migrate, probe, until, wait_until_ready};
 use super::users::{PASSWORD, start_etcd};

@@ -1,0 +1,197 @@
+//! Finds the user that makes a request. Each shard has an authenticator.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use super::jwt::Verified;
+use super::simple::SimpleTokens;
+use super::{Passwords, SimpleToken, Tokens};
+
+/// Most rejected requests that a shard logs in a second. Further ones are only counted.
+const REFUSALS_PER_SECOND: u32 = 10;
+
+/// Finds the user of each request on one shard.
+#[derive(Debug)]
+pub struct Authenticator {
+    pub tokens: Arc<Tokens>,
+    simple: RefCell<SimpleTokens>,
+    verified: RefCell<Verified>,
+    pub passwords: Passwords,
+    /// The bcrypt cost of new password hashes, from `--bcrypt-cost`.
+    pub bcrypt_cost: u32,
+    refusals: Refusals,
+}
+
+/// The user that a request's credentials prove.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Proof {
+    /// The request has no credentials.
+    Nothing,
+    /// A user that is authenticated as of the current auth revision.
+    User(Arc<str>),
+    /// A user, and the auth revision at which its token was signed.
+    UserAt(Arc<str>, u64),
+    /// The simple token is not known, but may come from a login that has not reached this shard yet.
+    Unknown,
+    /// The token is malformed, expired or forged, or of a kind that this member does not accept.
+    Invalid,
+}
+
+/// The current time on the monotonic clock and the wall clock, to check whether a token has expired.
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    /// The current monotonic time, against which the expiry of a simple token is checked.
+    pub instant: Instant,
+    /// The current Unix time in seconds, against which the expiry of a JWT is checked.
+    pub unix: u64,
+}
+
+impl Authenticator {
+    /// Creates an authenticator with empty caches. `bcrypt_cost` is the cost of new password hashes.
+    pub fn new(tokens: Arc<Tokens>, bcrypt_cost: u32) -> Self {
+        let ttl = match &*tokens {
+            Tokens::Simple { ttl } => *ttl,
+            Tokens::None | Tokens::Jwt(_) => Default::default(),
+        };
+        Self {
+            tokens,
+            simple: RefCell::new(SimpleTokens::new(ttl)),
+            verified: RefCell::default(),
+            passwords: Passwords::default(),
+            bcrypt_cost,
+            refusals: Refusals::default(),
+        }
+    }
+
+    /// Adds the simple tokens of applied logins. `has_ended`: all earlier tokens have become invalid, and are removed first.
+    pub fn learn(&self, tokens: &[Arc<SimpleToken>], has_ended: bool) {
+        let mut simple = self.simple.borrow_mut();
+        if has_ended {
+            simple.clear();
+        }
+        // A member that is not configured for simple tokens ignores those in the log.
+        if matches!(*self.tokens, Tokens::Simple { .. }) {
+            let now = Instant::now();
+            tokens.iter().for_each(|token| simple.insert(Arc::clone(token), now));
+        }
+    }
+
+    /// Finds the user of a token, or else of a certificate with this common name. `password_hash` returns a user's
+    /// present bcrypt hash. `is_newest`: this shard knows all tokens that were assigned before the request.
+    pub fn identify<'a>(
+        &self,
+        token: Option<&[u8]>,
+        common_name: Option<&Arc<str>>,
+        now: Now,
+        is_newest: bool,
+        password_hash: impl FnOnce(&str) -> Option<&'a Bytes>,
+    ) -> Proof {
+        let Some(token) = token else {
+            return common_name.map_or(Proof::Nothing, |name| Proof::User(Arc::clone(name)));
+        };
+        let token = token.strip_prefix(b"Bearer ").unwrap_or(token);
+        match &*self.tokens {
+            Tokens::None => Proof::Invalid,
+            Tokens::Simple { .. } => {
+                match self.simple.borrow().user(token, now.instant, password_hash) {
+                    Some(user) => Proof::User(user),
+                    None if !is_newest && SimpleToken::is_valid(token) => Proof::Unknown,
+                    None => Proof::Invalid,
+                }
+            }
+            Tokens::Jwt(jwt) => {
+                if let Some(claims) = self.verified.borrow().get(token, now.unix) {
+                    return Proof::UserAt(Arc::clone(&claims.user), claims.revision);
+                }
+                let Ok(claims) = jwt.verify(token, now.unix) else { return Proof::Invalid };
+                let proof = Proof::UserAt(Arc::clone(&claims.user), claims.revision);
+                self.verified.borrow_mut().insert(token, claims, now.unix);
+                proof
+            }
+        }
+    }
+
+    /// Rate limit for logging rejected requests. `None` if too many were logged in the second `now`; otherwise the number of
+    /// rejections that were suppressed since the last logged one.
+    pub fn may_log_refusal(&self, now: u64) -> Option<u64> {
+        self.refusals.admit(now)
+    }
+}
+
+/// Limits the log lines about rejected requests.
+#[derive(Debug, Default)]
+struct Refusals {
+    second: Cell<u64>,
+    logged: Cell<u32>,
+    left_out: Cell<u64>,
+}
+
+impl Refusals {
+    fn admit(&self, now: u64) -> Option<u64> {
+        if self.second.replace(now) != now {
+            self.logged.set(0);
+        }
+        if self.logged.get() >= REFUSALS_PER_SECOND {
+            self.left_out.set(self.left_out.get() + 1);
+            return None;
+        }
+        self.logged.set(self.logged.get() + 1);
+        Some(self.left_out.take())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use urd_rpc::Secret;
+
+    use super::*;
+
+    static HASH: Bytes = Bytes::from_static(b"hash");
+
+    fn now() -> Now {
+        Now { instant: Instant::now(), unix: 1_700_000_000 }
+    }
+
+    #[test]
+    fn a_token_has_priority_over_a_certificate() {
+        let simple = Tokens::Simple { ttl: Duration::from_secs(9) };
+        let authenticator = Authenticator::new(Arc::new(simple), 4);
+        let token = SimpleToken::new(
+            Secret("abcdefghabcdefgh.7".into()),
+            "alice".into(),
+            HASH.clone(),
+            now().instant,
+        );
+        authenticator.learn(&[Arc::new(token)], true);
+        let name: Arc<str> = "bob".into();
+        let identify = |token: Option<&[u8]>, is_newest| {
+            authenticator.identify(token, Some(&name), now(), is_newest, |_| Some(&HASH))
+        };
+        assert_eq!(identify(None, false), Proof::User("bob".into()));
+        assert_eq!(identify(Some(b"abcdefghabcdefgh.7"), false), Proof::User("alice".into()));
+        assert_eq!(
+            identify(Some(b"Bearer abcdefghabcdefgh.7"), false),
+            Proof::User("alice".into())
+        );
+        assert_eq!(identify(Some(b"abcdefghABCDEFGH.7"), false), Proof::Unknown);
+        assert_eq!(identify(Some(b"abcdefghABCDEFGH.7"), true), Proof::Invalid);
+        assert_eq!(identify(Some(b""), false), Proof::Invalid);
+        let nobody = authenticator.identify(None, None, now(), false, |_| None);
+        assert_eq!(nobody, Proof::Nothing);
+        authenticator.learn(&[], true);
+        assert_eq!(identify(Some(b"abcdefghabcdefgh.7"), false), Proof::Unknown);
+    }
+
+    #[test]
+    fn limits_the_log_lines_of_rejected_requests() {
+        let refusals = Refusals::default();
+        let logged = |now| (0..15).filter_map(|_| refusals.admit(now)).collect::<Vec<_>>();
+        assert_eq!(logged(1), [0; 10]);
+        assert_eq!(logged(2), [5, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+    }
+}

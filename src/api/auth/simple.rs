@@ -1,0 +1,228 @@
+//! etcd's simple tokens: 16 random letters, a dot, and a number.
+//!
+//! In etcd the number is the index of the entry that assigns the token. Here it is the last index that was applied at
+//! the login, and is not used: a shard that does not know a token makes a linearizable read before it rejects the
+//! token.
+//!
+//! Members get a token by applying its entry, and lose all tokens when they stop. As in etcd, a token expires if it is
+//! not used on this member for its time to live. It also ends when its user is deleted or gets another password.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use urd_rpc::Secret;
+
+/// Number of random letters in a token, before its dot.
+const LETTERS: usize = 16;
+/// Maximum number of tokens in a shard. Beyond that, the least recently used ones end.
+const KNOWN_MAX: usize = 256 * 1024;
+/// Expired tokens are removed when the map has twice as many tokens as after the last removal, and at least this many.
+const SEARCH_MIN: usize = 1024;
+
+/// Creates an auth token of random letters, a dot and the applied raft `index`. Fails if the system gives no random numbers.
+pub fn new_token(index: u64) -> Result<Secret<String>, aws_lc_rs::error::Unspecified> {
+    const ALPHABET: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+    let mut token = String::with_capacity(LETTERS + 21);
+    while token.len() < LETTERS {
+        let mut bytes = [0; 2 * LETTERS];
+        aws_lc_rs::rand::fill(&mut bytes)?;
+        // Skip random bytes from 208 (4 * 52) on, so that `byte % 52` picks each of the 52 letters equally often.
+        let letters = bytes.iter().filter(|byte| usize::from(**byte) < 4 * ALPHABET.len());
+        let letters = letters.map(|byte| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()]));
+        let missing = LETTERS - token.len();
+        token.extend(letters.take(missing));
+    }
+    token.push('.');
+    token.push_str(&index.to_string());
+    Ok(Secret(token))
+}
+
+/// A token that the raft entry of a login has assigned to a user. All shards of a member share it.
+pub struct SimpleToken {
+    /// The token as clients send it.
+    text: Bytes,
+    user: Arc<str>,
+    /// The user's bcrypt hash when the token was assigned.
+    password_hash: Bytes,
+    assigned: Instant,
+    /// Milliseconds from `assigned` to the last use.
+    used: AtomicU64,
+}
+
+/// Keeps the secret text of the token out of debug output.
+impl fmt::Debug for SimpleToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SimpleToken").field("user", &self.user).finish_non_exhaustive()
+    }
+}
+
+impl SimpleToken {
+    /// Creates a token that is assigned at `now`. `password_hash` is the user's bcrypt hash.
+    pub fn new(text: Secret<String>, user: Arc<str>, password_hash: Bytes, now: Instant) -> Self {
+        Self { text: text.0.into(), user, password_hash, assigned: now, used: AtomicU64::new(0) }
+    }
+
+    pub fn user(&self) -> &str {
+        &self.user
+    }
+
+    /// Whether a text has the form of a token.
+    pub fn is_valid(text: &[u8]) -> bool {
+        let dot = text.iter().position(|byte| *byte == b'.');
+        let (letters, number) = text.split_at(dot.unwrap_or(text.len()));
+        letters.len() == LETTERS
+            && letters.iter().all(u8::is_ascii_alphabetic)
+            && matches!(number, [_, digits @ ..] if (1..=20).contains(&digits.len())
+                && digits.iter().all(u8::is_ascii_digit))
+    }
+
+    fn unused(&self, now: Instant) -> Duration {
+        let since = now.saturating_duration_since(self.assigned);
+        since.saturating_sub(Duration::from_millis(self.used.load(Relaxed)))
+    }
+
+    fn renew(&self, now: Instant) {
+        let since = now.saturating_duration_since(self.assigned).as_millis();
+        self.used.store(u64::try_from(since).unwrap_or(u64::MAX), Relaxed);
+    }
+}
+
+/// The simple tokens that a shard knows.
+pub struct SimpleTokens {
+    ttl: Duration,
+    known: HashMap<Bytes, Arc<SimpleToken>>,
+    search_at: usize,
+}
+
+impl fmt::Debug for SimpleTokens {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} tokens", self.known.len())
+    }
+}
+
+impl SimpleTokens {
+    /// Creates an empty set, whose tokens expire when they are not used for `ttl`.
+    pub fn new(ttl: Duration) -> Self {
+        Self { ttl, known: HashMap::new(), search_at: SEARCH_MIN }
+    }
+
+    pub fn insert(&mut self, token: Arc<SimpleToken>, now: Instant) {
+        if self.known.len() >= self.search_at {
+            self.known.retain(|_, token| token.unused(now) < self.ttl);
+            self.search_at = (2 * self.known.len()).clamp(SEARCH_MIN, KNOWN_MAX);
+        }
+        if self.known.len() >= KNOWN_MAX {
+            self.forget_half(now);
+        }
+        self.known.insert(token.text.clone(), token);
+    }
+
+    /// Removes the least recently used half of the tokens.
+    fn forget_half(&mut self, now: Instant) {
+        let mut unused: Vec<Duration> =
+            self.known.values().map(|token| token.unused(now)).collect();
+        let middle = unused.len() / 2;
+        let (_, &mut median, _) = unused.select_nth_unstable(middle);
+        let mut left = middle;
+        self.known.retain(|_, token| {
+            let stays = token.unused(now) <= median && left > 0;
+            left -= usize::from(stays);
+            stays
+        });
+    }
+
+    pub fn clear(&mut self) {
+        self.known = HashMap::new();
+        self.search_at = SEARCH_MIN;
+    }
+
+    /// Renews a token and returns its user; `None` if unknown or invalid. `password_hash` returns a user's current bcrypt hash.
+    pub fn user<'a>(
+        &self,
+        token: &[u8],
+        now: Instant,
+        password_hash: impl FnOnce(&str) -> Option<&'a Bytes>,
+    ) -> Option<Arc<str>> {
+        let token = self.known.get(token)?;
+        let is_valid = token.unused(now) < self.ttl
+            && password_hash(&token.user) == Some(&token.password_hash);
+        is_valid.then(|| {
+            token.renew(now);
+            Arc::clone(&token.user)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    static HASH: Bytes = Bytes::from_static(b"hash");
+
+    fn token(text: &str, now: Instant) -> Arc<SimpleToken> {
+        Arc::new(SimpleToken::new(Secret(text.to_owned()), "alice".into(), HASH.clone(), now))
+    }
+
+    #[test]
+    fn tokens_have_the_form_of_etcd() {
+        let [Secret(a), Secret(b)] = [17, 17].map(|index| new_token(index).unwrap());
+        assert_ne!(a, b);
+        assert!(SimpleToken::is_valid(a.as_bytes()) && a.ends_with(".17"), "{a}");
+        let letters = "abcdefghABCDEFGH";
+        for wrong in ["", ".", ".x", ".1.2", ".+1", ".123456789012345678901"] {
+            assert!(!SimpleToken::is_valid(format!("{letters}{wrong}").as_bytes()), "{wrong}");
+        }
+        assert!(!SimpleToken::is_valid(b"abc.1") && !SimpleToken::is_valid(b""));
+    }
+
+    #[test]
+    fn using_a_token_on_any_shard_renews_it() {
+        let ttl = Duration::from_secs(10);
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut shards = [SimpleTokens::new(ttl), SimpleTokens::new(ttl)];
+        let token = token("abc.7", start);
+        assert!(!format!("{token:?}").contains("abc"));
+        shards.iter_mut().for_each(|shard| shard.insert(Arc::clone(&token), start));
+        let user = |shard: usize, seconds| {
+            shards[shard].user(b"abc.7", at(seconds), |user| (user == "alice").then_some(&HASH))
+        };
+        assert_eq!(user(0, 9).as_deref(), Some("alice"));
+        assert_eq!(user(1, 18).as_deref(), Some("alice"));
+        assert_eq!(user(0, 28), None);
+    }
+
+    #[test]
+    fn a_token_ends_with_the_user_and_with_its_password() {
+        let now = Instant::now();
+        let mut tokens = SimpleTokens::new(Duration::from_secs(10));
+        tokens.insert(token("abc.7", now), now);
+        let other = Bytes::from_static(b"other");
+        assert_eq!(tokens.user(b"abc.7", now, |_| None), None);
+        assert_eq!(tokens.user(b"abc.7", now, |_| Some(&other)), None);
+        assert!(tokens.user(b"abc.7", now, |_| Some(&HASH)).is_some());
+        tokens.clear();
+        assert_eq!(tokens.user(b"abc.7", now, |_| Some(&HASH)), None);
+    }
+
+    #[test]
+    fn removes_expired_tokens_and_limits_their_number() {
+        let start = Instant::now();
+        let mut tokens = SimpleTokens::new(Duration::from_secs(10));
+        for number in 0..SEARCH_MIN {
+            tokens.insert(token(&number.to_string(), start), start);
+        }
+        let later = start + Duration::from_secs(11);
+        tokens.insert(token("new", later), later);
+        assert_eq!(tokens.known.len(), 1);
+        for number in 0..5 {
+            tokens.insert(token(&number.to_string(), later), later);
+        }
+        tokens.forget_half(later);
+        assert_eq!(tokens.known.len(), 3);
+    }
+}

@@ -1,0 +1,7 @@
+//! Migration from a running etcd: copies its data and every later change. [`mod@urd_client`] has the connection.
+
+pub mod follow;
+mod state;
+pub mod watchers;
+
+pub use self::state::{Migration, Progress, is_empty};

@@ -1,0 +1,131 @@
+//! Follows the calls that change something.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use urd_rpc::layer::Step;
+use urd_rpc::observed::{End, Observer};
+use urd_rpc::{Call, Event, Method};
+
+use super::record::{Actor, AuditedRequest, Outcome, Record};
+use super::{AuditLog, changes};
+
+/// Requests up to this size are copied for the audit log's thread. For a larger one, the shard builds the audit record's JSON
+/// fields itself. Sharing the request's bytes would keep the connection's whole receive buffer in memory.
+const COPIED_BYTES_MAX: usize = 4096;
+
+/// Whether a method may change something. Logins and renewed leases do not count.
+fn is_change(method: Method) -> bool {
+    match method {
+        Method::Put
+        | Method::DeleteRange
+        // Every `Txn` counts as a change here. Read-only ones are dropped from the audit log once their request is decoded.
+        | Method::Txn
+        | Method::Compact
+        | Method::LeaseGrant
+        | Method::LeaseRevoke
+        | Method::MemberAdd
+        | Method::MemberRemove
+        | Method::MemberUpdate
+        | Method::MemberPromote
+        // Requests that only list alarms are filtered out later, when the request is decoded.
+        | Method::Alarm
+        | Method::Defragment
+        | Method::Scrub
+        | Method::MoveLeader
+        | Method::Downgrade
+        | Method::AuthEnable
+        | Method::AuthDisable
+        | Method::AuthUserAdd
+        | Method::AuthUserDelete
+        | Method::AuthUserChangePassword
+        | Method::AuthUserGrantRole
+        | Method::AuthUserRevokeRole
+        | Method::AuthRoleAdd
+        | Method::AuthRoleDelete
+        | Method::AuthRoleGrantPermission
+        | Method::AuthRoleRevokePermission
+        | Method::Lock
+        | Method::Unlock
+        | Method::Campaign
+        | Method::Proclaim
+        | Method::Resign
+        | Method::MigrationFinish
+        | Method::MigrationAbort
+        | Method::MigrationRelease => true,
+        Method::Range
+        | Method::RangeStream
+        | Method::Watch
+        | Method::LeaseKeepAlive
+        | Method::LeaseTimeToLive
+        | Method::LeaseLeases
+        | Method::MemberList
+        | Method::Status
+        | Method::Hash
+        | Method::HashKv | Method::RepairHashKv
+        | Method::Snapshot
+        | Method::AuthStatus
+        | Method::Authenticate
+        | Method::AuthUserGet
+        | Method::AuthUserList
+        | Method::AuthRoleGet
+        | Method::AuthRoleList
+        | Method::Leader
+        | Method::Observe
+        | Method::MigrationStatus
+        | Method::HealthCheck
+        | Method::HealthList
+        | Method::HealthWatch
+        | Method::Reflection
+        | Method::ReflectionAlpha => false,
+    }
+}
+
+/// Has the audit log record a call at its end, if the call may change something.
+pub fn observe(log: &Arc<AuditLog>, mut call: Call) -> Call {
+    if !is_change(call.method) {
+        return call;
+    }
+    let entry = Entry {
+        log: Arc::clone(log),
+        actor: Actor::from(&*call.credentials.client),
+        method: call.method,
+        message: call.message.clone(),
+    };
+    call.reply = entry.attach(call.reply);
+    call
+}
+
+/// A call in progress, which the audit log records when it ends.
+struct Entry {
+    log: Arc<AuditLog>,
+    actor: Actor,
+    method: Method,
+    message: Bytes,
+}
+
+impl Observer for Entry {
+    fn observe(&mut self, step: Step<'_>) {
+        if let Step::Event(Event::Identified(caller)) = step {
+            self.actor.user = Some(Arc::clone(&caller.user));
+        }
+    }
+
+    fn ended(self, end: End<'_>) {
+        let Self { log, actor, method, message } = self;
+        let outcome = match end {
+            End::Message(response) => Outcome::of_response(response),
+            End::Status(status) => Outcome::Refused(status.message.clone()),
+            End::Dropped => Outcome::Refused("there was no response".into()),
+        };
+        let request = if message.len() <= COPIED_BYTES_MAX {
+            AuditedRequest::Call(method, Bytes::copy_from_slice(&message))
+        } else {
+            match changes::describe(method, &message, outcome.response()) {
+                Some(fields) => AuditedRequest::Described(method, fields),
+                None => return,
+            }
+        };
+        log.push(Record::new(actor, request, outcome));
+    }
+}

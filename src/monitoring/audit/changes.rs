@@ -1,0 +1,242 @@
+//! Lists the keys, leases, members, users and roles that a call changes, as JSON fields.
+
+use bytes::Bytes;
+use prost::Message;
+use prost::encoding::decode_varint;
+use urd_proto::authpb::permission;
+use urd_proto::etcdserverpb as pb;
+use urd_proto::etcdserverpb::request_op::Request as Operation;
+use urd_proto::v3electionpb as election;
+use urd_proto::v3lockpb as lock;
+use urd_rpc::Method;
+use urd_store as store;
+
+use super::fields::Fields;
+
+/// The JSON fields of a call's audit line; `None` for a read-only call. `response` has the response's first bytes, if any.
+pub(super) fn describe(method: Method, message: &Bytes, response: &[u8]) -> Option<String> {
+    let mut fields = Fields::default();
+    // A request that cannot be decoded still gets an audit line, with its error but without details.
+    let Ok(is_change) = add(&mut fields, method, message.clone(), response) else {
+        return Some(String::new());
+    };
+    is_change.then_some(fields.0)
+}
+
+/// Adds the JSON fields that describe a call to `fields`. Returns whether the call may have changed something.
+fn add(
+    fields: &mut Fields,
+    method: Method,
+    message: Bytes,
+    response: &[u8],
+) -> Result<bool, prost::DecodeError> {
+    match method {
+        Method::Put => add_put(fields, &pb::PutRequest::decode(message)?),
+        Method::DeleteRange => {
+            let request = pb::DeleteRangeRequest::decode(message)?;
+            add_range(fields, &request.key, &request.range_end);
+            if let Some(deleted) = second_number(response) {
+                fields.plain("deleted", deleted);
+            }
+        }
+        Method::Txn => return Ok(add_txn(fields, &urd_proto::txn::decode(&message)?, response)),
+        Method::Compact => {
+            let request = pb::CompactionRequest::decode(message)?;
+            fields.plain("compacted", request.revision);
+        }
+        Method::LeaseGrant => {
+            let request = pb::LeaseGrantRequest::decode(message)?;
+            // Prefer the lease id in the response: the server chooses one if the request has 0.
+            let id = second_number(response).unwrap_or(request.id as u64);
+            fields.id("lease", id).plain("ttl", request.ttl);
+        }
+        Method::LeaseRevoke => {
+            let request = pb::LeaseRevokeRequest::decode(message)?;
+            fields.id("lease", request.id as u64);
+        }
+        Method::Lock => {
+            let request = lock::LockRequest::decode(message)?;
+            fields.bytes("name", &request.name).id("lease", request.lease as u64);
+        }
+        Method::Unlock => {
+            let request = lock::UnlockRequest::decode(message)?;
+            fields.bytes("key", &request.key);
+        }
+        Method::Campaign => {
+            let request = election::CampaignRequest::decode(message)?;
+            fields.bytes("name", &request.name).id("lease", request.lease as u64);
+        }
+        Method::Proclaim => {
+            let request = election::ProclaimRequest::decode(message)?;
+            fields.bytes("key", &request.leader.unwrap_or_default().key);
+        }
+        Method::Resign => {
+            let request = election::ResignRequest::decode(message)?;
+            fields.bytes("key", &request.leader.unwrap_or_default().key);
+        }
+        Method::Alarm => {
+            let request = pb::AlarmRequest::decode(message)?;
+            fields.text("action", request.action().as_str_name());
+            fields.text("alarm", request.alarm().as_str_name()).id("member", request.member_id);
+            return Ok(request.action() != pb::alarm_request::AlarmAction::Get);
+        }
+        Method::Downgrade => {
+            let request = pb::DowngradeRequest::decode(message)?;
+            fields.text("action", request.action().as_str_name()).text("version", &request.version);
+            return Ok(request.action() != pb::downgrade_request::DowngradeAction::Validate);
+        }
+        _ => add_administration(fields, method, message)?,
+    }
+    Ok(true)
+}
+
+/// Adds the audit line's JSON fields for a call that changes members, users or roles.
+fn add_administration(
+    fields: &mut Fields,
+    method: Method,
+    message: Bytes,
+) -> Result<(), prost::DecodeError> {
+    match method {
+        Method::MemberAdd => {
+            let request = pb::MemberAddRequest::decode(message)?;
+            fields.plain("peer_urls", serde_json::Value::from(request.peer_ur_ls));
+            fields.plain("learner", request.is_learner);
+        }
+        Method::MemberRemove => {
+            fields.id("member", pb::MemberRemoveRequest::decode(message)?.id);
+        }
+        Method::MemberUpdate => {
+            let request = pb::MemberUpdateRequest::decode(message)?;
+            fields.id("member", request.id);
+            fields.plain("peer_urls", serde_json::Value::from(request.peer_ur_ls));
+        }
+        Method::MemberPromote => {
+            fields.id("member", pb::MemberPromoteRequest::decode(message)?.id);
+        }
+        Method::MoveLeader => {
+            fields.id("member", pb::MoveLeaderRequest::decode(message)?.target_id);
+        }
+        Method::AuthUserAdd => {
+            fields.text("name", &pb::AuthUserAddRequest::decode(message)?.name);
+        }
+        Method::AuthUserDelete => {
+            fields.text("name", &pb::AuthUserDeleteRequest::decode(message)?.name);
+        }
+        Method::AuthUserChangePassword => {
+            fields.text("name", &pb::AuthUserChangePasswordRequest::decode(message)?.name);
+        }
+        Method::AuthUserGrantRole => {
+            let request = pb::AuthUserGrantRoleRequest::decode(message)?;
+            fields.text("name", &request.user).text("role", &request.role);
+        }
+        Method::AuthUserRevokeRole => {
+            let request = pb::AuthUserRevokeRoleRequest::decode(message)?;
+            fields.text("name", &request.name).text("role", &request.role);
+        }
+        Method::AuthRoleAdd => {
+            fields.text("role", &pb::AuthRoleAddRequest::decode(message)?.name);
+        }
+        Method::AuthRoleDelete => {
+            fields.text("role", &pb::AuthRoleDeleteRequest::decode(message)?.role);
+        }
+        Method::AuthRoleGrantPermission => {
+            let request = pb::AuthRoleGrantPermissionRequest::decode(message)?;
+            let permission = request.perm.unwrap_or_default();
+            let kind = permission::Type::try_from(permission.perm_type).unwrap_or_default();
+            fields.text("role", &request.name).text("permission", kind.as_str_name());
+            add_range(fields, &permission.key, &permission.range_end);
+        }
+        Method::AuthRoleRevokePermission => {
+            let request = pb::AuthRoleRevokePermissionRequest::decode(message)?;
+            fields.text("role", &request.role);
+            add_range(fields, &request.key, &request.range_end);
+        }
+        // Methods such as `Defragment` and `AuthEnable` are logged without details.
+        _ => {}
+    }
+    Ok(())
+}
+
+fn add_range(fields: &mut Fields, key: &[u8], range_end: &[u8]) {
+    fields.bytes("key", key);
+    if !range_end.is_empty() {
+        fields.bytes("range_end", range_end);
+    }
+}
+
+fn add_put(fields: &mut Fields, request: &pb::PutRequest) {
+    fields.bytes("key", &request.key);
+    if request.lease != 0 {
+        fields.id("lease", request.lease as u64);
+    }
+}
+
+/// Adds the writes of the branch taken, or of both if `response` is empty. False if the transaction certainly wrote nothing.
+fn add_txn(fields: &mut Fields, request: &pb::TxnRequest, response: &[u8]) -> bool {
+    if !store::has_writes(request) {
+        return false;
+    }
+    // `succeeded` is field 2 of a `TxnResponse`. Protobuf omits it if it is false, so a missing field means failure.
+    let succeeded = (!response.is_empty()).then(|| second_number(response) == Some(1));
+    let mut writes = String::new();
+    if succeeded != Some(false) {
+        add_writes(&mut writes, &request.success);
+    }
+    if succeeded != Some(true) {
+        add_writes(&mut writes, &request.failure);
+    }
+    if let Some(succeeded) = succeeded {
+        fields.plain("succeeded", succeeded);
+    }
+    fields.plain("writes", format_args!("[{writes}]"));
+    succeeded.is_none() || !writes.is_empty()
+}
+
+/// Appends a JSON object for each write. Both branches of a nested transaction are included.
+fn add_writes(writes: &mut String, operations: &[pb::RequestOp]) {
+    for operation in operations {
+        let mut fields = Fields::default();
+        match &operation.request {
+            Some(Operation::RequestPut(put)) => {
+                fields.text("type", "put");
+                add_put(&mut fields, put);
+            }
+            Some(Operation::RequestDeleteRange(delete)) => {
+                fields.text("type", "delete");
+                add_range(&mut fields, &delete.key, &delete.range_end);
+            }
+            Some(Operation::RequestTxn(txn)) => {
+                add_writes(writes, &txn.success);
+                add_writes(writes, &txn.failure);
+                continue;
+            }
+            Some(Operation::RequestRange(_)) | None => continue,
+        }
+        if !writes.is_empty() {
+            writes.push(',');
+        }
+        writes.extend(["{", &fields.0, "}"]);
+    }
+}
+
+/// The protobuf tag of `header` in etcd's responses: field 1, length-delimited. `SECOND_NUMBER_TAG` is field 2 as a varint.
+const HEADER_TAG: u8 = 0x0a;
+const SECOND_NUMBER_TAG: u8 = 0x10;
+
+/// Splits an encoded response into its header and the bytes after it. `None` if it does not begin with a valid header.
+fn header(response: &[u8]) -> Option<(pb::ResponseHeader, &[u8])> {
+    let mut rest = response.strip_prefix(&[HEADER_TAG])?;
+    let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
+    let (header, rest) = rest.split_at_checked(length)?;
+    Some((pb::ResponseHeader::decode(header).ok()?, rest))
+}
+
+/// The revision in the header of an encoded response. `None` if it has no valid header.
+pub(super) fn revision(response: &[u8]) -> Option<i64> {
+    Some(header(response)?.0.revision)
+}
+
+/// Decodes protobuf field 2 of a response as a varint: `deleted`, a lease's `ID`, or `succeeded`. `None` if it is absent or 0.
+fn second_number(response: &[u8]) -> Option<u64> {
+    decode_varint(&mut header(response)?.1.strip_prefix(&[SECOND_NUMBER_TAG])?).ok()
+}

@@ -1,0 +1,85 @@
+//! The audit log: who changed what, a JSON object a line.
+//!
+//! ```text
+//! {"ts":"2026-01-02T03:04:05.678901Z","user":"alice","address":"10.0.0.7:4242",
+//!  "method":"etcdserverpb.KV/Put","key":"config/a","revision":7}
+//! ```
+//!
+//! Values and passwords are left out.
+//!
+//! [`calls`] follows the calls of gRPC and of the gateway, [`requests`] those of the v2 API. They record the request as it came;
+//! a thread decodes it (`changes`), formats the line (`line`), and writes it (`writer`). Nobody waits for that thread: if it does
+//! not keep up, or the file cannot be written, lines are lost, counted, and reported in the file.
+
+pub mod calls;
+mod changes;
+mod fields;
+mod line;
+mod record;
+pub mod requests;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use urd_base::ownership;
+use urd_base::queue::Queue;
+use urd_config::log::Rotation;
+use urd_system::logging::Sink;
+
+use self::record::Record;
+pub use self::writer::Status;
+use self::writer::{QUEUED_BYTES_MAX, Writer};
+
+/// How long an exiting process waits for the queued audit records to be written.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The audit log of a member. All shards share it.
+#[derive(Debug)]
+pub struct AuditLog(Arc<Queue<Record>>);
+
+impl AuditLog {
+    /// Opens the file for appending, and starts the thread that writes to it. `begin` is called first on the thread.
+    ///
+    /// # Errors
+    /// The file cannot be opened, or the thread cannot be started.
+    pub fn start(
+        path: &Path,
+        rotation: Option<&Rotation>,
+        status: Arc<Status>,
+        begin: impl FnOnce() + Send + 'static,
+    ) -> Result<Arc<Self>, OpenError> {
+        let failed = |error| OpenError { path: path.to_owned(), error };
+        let sink = Sink::open(path, rotation).map_err(failed)?;
+        let writer = Writer::new(path.to_owned(), sink, status);
+        let queue = Queue::start("urd-audit", QUEUED_BYTES_MAX, move |queue| {
+            begin();
+            writer.run(&queue);
+        });
+        Ok(Arc::new(Self(queue.map_err(failed)?)))
+    }
+
+    /// Queues a record, or counts it as lost if the queue is full.
+    fn push(&self, record: Record) {
+        self.0.push(record.bytes(), |records| records.push(record));
+    }
+
+    /// Waits until the queued audit records are written, for `FLUSH_TIMEOUT` at most.
+    pub fn flush(&self) {
+        if !self.0.flush(FLUSH_TIMEOUT) {
+            tracing::warn!("the last lines of the audit log were not written in time");
+        }
+    }
+}
+
+/// The file of the audit log cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("open the audit log {}: {error}{}", path.display(), ownership::explain(path, error))]
+pub struct OpenError {
+    path: PathBuf,
+    error: io::Error,
+}

@@ -1,0 +1,89 @@
+//! A shard's audit record of a request. The writer thread makes a line of it.
+
+use std::borrow::Cow;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use urd_rpc::{Client, Method};
+
+/// Bytes kept from the start of a response: enough for its header and its second field, such as a lease id or `succeeded`.
+const RESPONSE_BYTES: usize = 64;
+
+/// The sender of a request.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Actor {
+    /// The authenticated user.
+    pub(super) user: Option<Arc<str>>,
+    /// The common name of the client's certificate.
+    pub(super) certificate: Option<Arc<str>>,
+    /// The client's address. `None` for a unix socket.
+    pub(super) address: Option<SocketAddr>,
+}
+
+impl From<&Client> for Actor {
+    fn from(client: &Client) -> Self {
+        Self { user: None, certificate: client.common_name.clone(), address: client.address }
+    }
+}
+
+#[derive(Debug)]
+pub(super) enum AuditedRequest {
+    /// A gRPC call with its encoded request, which the audit log's writer thread decodes.
+    Call(Method, Bytes),
+    /// A gRPC call whose request is too large to queue. Holds the request's JSON fields for the audit line instead.
+    Described(Method, String),
+    /// A request to the v2 API: method and path.
+    V2(http::Method, String),
+}
+
+#[derive(Debug)]
+pub(super) enum Outcome {
+    /// A gRPC call has succeeded: a buffer with the first bytes of its response, and the length used.
+    Done([u8; RESPONSE_BYTES], usize),
+    /// A v2 request has succeeded, with this v2 index after its change.
+    DoneV2(u64),
+    /// The request has failed with this error text.
+    Refused(Cow<'static, str>),
+}
+
+impl Outcome {
+    pub(super) fn of_response(response: &[u8]) -> Self {
+        let mut kept = [0; RESPONSE_BYTES];
+        kept.iter_mut().zip(response).for_each(|(kept, byte)| *kept = *byte);
+        Self::Done(kept, response.len().min(RESPONSE_BYTES))
+    }
+
+    /// The first bytes of the gRPC response. Empty for a failed call and for a v2 request.
+    pub(super) fn response(&self) -> &[u8] {
+        match self {
+            Self::Done(kept, length) => kept.get(..*length).unwrap_or_default(),
+            Self::DoneV2(_) | Self::Refused(_) => &[],
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Record {
+    pub(super) time: SystemTime,
+    pub(super) actor: Actor,
+    pub(super) request: AuditedRequest,
+    pub(super) outcome: Outcome,
+}
+
+impl Record {
+    /// Creates the record of a finished request, with the current time.
+    pub(super) fn new(actor: Actor, request: AuditedRequest, outcome: Outcome) -> Self {
+        Self { time: SystemTime::now(), actor, request, outcome }
+    }
+
+    /// Bytes of memory that this record takes while it is queued for the audit log's writer thread.
+    pub(super) fn bytes(&self) -> usize {
+        let text = match &self.request {
+            AuditedRequest::Call(_, message) => message.len(),
+            AuditedRequest::Described(_, text) | AuditedRequest::V2(_, text) => text.len(),
+        };
+        size_of::<Self>() + text
+    }
+}

@@ -1,0 +1,83 @@
+//! Follows requests to the v2 API that change something.
+
+use std::borrow::Cow;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{HeaderMap, Method, Request as HttpRequest, Response};
+use urd_api::v2;
+use urd_rpc::{Body, Client};
+
+use super::AuditLog;
+use super::record::{Actor, AuditedRequest, Outcome, Record};
+
+/// An audited v2 request in progress. Dropping it logs "there was no response": the change may still have been made.
+pub struct Entry {
+    log: Arc<AuditLog>,
+    /// The v2 request and the client that sent it. `None` once their record is queued for the audit log.
+    request: Option<(Actor, AuditedRequest)>,
+    user: v2::ProvenUser,
+}
+
+/// Begins the audit record of a v2 request that may change something. `None` for any other HTTP request.
+pub fn begin(
+    log: &Arc<AuditLog>,
+    client: &Rc<Client>,
+    request: &mut HttpRequest<Bytes>,
+) -> Option<Entry> {
+    let is_write = [Method::PUT, Method::POST, Method::DELETE].contains(request.method());
+    let path = request.uri().path();
+    if !is_write || !v2::is_ours(path) {
+        return None;
+    }
+    let actor = Actor::from(&**client);
+    let logged = AuditedRequest::V2(request.method().clone(), path.to_owned());
+    let user = v2::ProvenUser::default();
+    request.extensions_mut().insert(user.clone());
+    Some(Entry { log: Arc::clone(log), request: Some((actor, logged)), user })
+}
+
+impl Entry {
+    /// Queues the audit record of a v2 request, with the outcome that `response` shows.
+    pub fn end(mut self, response: &Response<Body>) {
+        let outcome = if response.status().is_success() {
+            Outcome::DoneV2(index(response.headers()))
+        } else {
+            Outcome::Refused(error(response))
+        };
+        self.push(outcome);
+    }
+
+    fn push(&mut self, outcome: Outcome) {
+        if let Some((actor, request)) = self.request.take() {
+            let actor = Actor { user: self.user.0.get().cloned(), ..actor };
+            self.log.push(Record::new(actor, request, outcome));
+        }
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        self.push(Outcome::Refused("there was no response".into()));
+    }
+}
+
+/// The v2 index of a response. 0 for users, roles and members, whose responses have none.
+fn index(headers: &HeaderMap) -> u64 {
+    let index = headers.get("x-etcd-index").and_then(|value| value.to_str().ok());
+    index.and_then(|text| text.parse().ok()).unwrap_or_default()
+}
+
+/// The `message` of an error response. The `cause` is left out, since it may contain a key's value.
+fn error(response: &Response<Body>) -> Cow<'static, str> {
+    let body = match response.body() {
+        Body::Whole(body) => serde_json::from_slice::<serde_json::Value>(body).ok(),
+        Body::Pieces(_) => None,
+    };
+    let message = body.as_ref().and_then(|body| body.get("message")?.as_str());
+    match message {
+        Some(message) => message.to_owned().into(),
+        None => response.status().canonical_reason().unwrap_or("refused").into(),
+    }
+}

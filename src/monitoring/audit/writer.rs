@@ -1,0 +1,94 @@
+//! The thread that formats the queued records, and writes them to the file.
+
+use std::mem;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use urd_base::queue::Queue;
+use urd_system::logging::Sink;
+
+use super::line;
+use super::record::Record;
+
+/// Memory limit for audit records that wait to be written. It is enough for tens of thousands.
+pub(super) const QUEUED_BYTES_MAX: usize = 16 << 20;
+/// How long the writer thread lets records accumulate before it writes a batch.
+const GATHER: Duration = Duration::from_millis(10);
+/// Buffered audit lines are written to the file as soon as they reach this size.
+const WRITE_BYTES: usize = 256 << 10;
+/// Shortest time between two warnings that audit lines were lost.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Numbers of written and of lost audit lines, for the metrics.
+#[derive(Debug, Default)]
+pub struct Status {
+    /// Lines written to the file.
+    pub written: AtomicU64,
+    /// Lines that are missing in the file.
+    pub lost: AtomicU64,
+}
+
+/// The state of the thread that writes the audit log.
+pub(super) struct Writer {
+    path: PathBuf,
+    sink: Sink,
+    status: Arc<Status>,
+    /// When the last warning about lost audit lines was logged.
+    warned: Option<Instant>,
+    /// Formatted audit lines that are not yet written to the file.
+    text: String,
+}
+
+impl Writer {
+    pub(super) fn new(path: PathBuf, sink: Sink, status: Arc<Status>) -> Self {
+        Self { path, sink, status, warned: None, text: String::new() }
+    }
+
+    pub(super) fn run(mut self, queue: &Queue<Record>) {
+        loop {
+            let (mut records, mut bytes) = (Vec::new(), 0);
+            if queue.wait() {
+                // Let records accumulate, so that a busy shard seldom has to wake the writer thread.
+                queue.pause(GATHER, usize::MAX);
+            }
+            let lost = queue.take(&mut records);
+            for record in records {
+                bytes += record.bytes();
+                line::write(&mut self.text, &record);
+                if self.text.len() >= WRITE_BYTES {
+                    self.write();
+                    queue.release(mem::take(&mut bytes));
+                }
+            }
+            if lost > 0 {
+                self.text.push_str(&line::of_lost_lines(lost, None));
+                self.record_lost(lost, "it is written too slowly");
+            }
+            self.write();
+            queue.release(bytes);
+        }
+    }
+
+    fn write(&mut self) {
+        if self.text.is_empty() {
+            return;
+        }
+        let lines = self.text.bytes().filter(|byte| *byte == b'\n').count() as u64;
+        let lost = self.sink.write(self.text.as_bytes(), &line::of_lost_lines);
+        self.text.clear();
+        self.status.written.fetch_add(lines.saturating_sub(lost), Relaxed);
+        if lost > 0 {
+            self.record_lost(lost, "the file cannot be written");
+        }
+    }
+
+    fn record_lost(&mut self, lost: u64, reason: &str) {
+        self.status.lost.fetch_add(lost, Relaxed);
+        if self.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
+            self.warned = Some(Instant::now());
+            tracing::warn!(path = %self.path.display(), lost, reason, "lines of the audit log are lost");
+        }
+    }
+}

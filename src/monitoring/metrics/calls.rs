@@ -1,0 +1,188 @@
+//! The metrics of gRPC calls: `grpc_server_*`, and those of `etcd_server_*` that count calls. They are sums over all shards.
+//!
+//! Names, labels and buckets are those of go-grpc-middleware, which etcd uses. As there, the series of all methods exist
+//! from the start.
+
+use std::fmt;
+
+use urd_base::durations::Histogram;
+use urd_base::go::CODE_NAMES;
+use urd_rpc::Method;
+use urd_rpc::counters::{BOUNDS, Calls, Count, MethodCounters, REQUEST_BOUNDS};
+use urd_rpc::method::Streaming;
+
+use super::page::{Labels, Page};
+
+/// Renders the metrics of gRPC calls, summed over all shards.
+pub(super) fn show<'a>(page: &mut Page, shards: impl Iterator<Item = &'a Calls> + Clone) {
+    let of_shards = |method| shards.clone().map(move |calls| calls.method(method));
+    type Value = fn(&MethodCounters) -> &Count;
+    let counters: [(&str, &str, Value); 3] = [
+        ("grpc_server_started_total", "gRPC calls started.", |it| &it.started),
+        ("grpc_server_msg_received_total", "Messages received from gRPC clients.", |it| {
+            &it.received
+        }),
+        ("grpc_server_msg_sent_total", "Messages sent to gRPC clients.", |it| &it.sent),
+    ];
+    for (name, help, value) in counters {
+        page.head(name, help, "counter");
+        for method in Method::ALL.iter() {
+            let count: u64 = of_shards(*method).map(|it| value(it).get()).sum();
+            with_labels(*method, |labels| page.series(name, labels, count));
+        }
+    }
+    let name = "grpc_server_handled_total";
+    page.head(name, "gRPC calls ended, by status code.", "counter");
+    for method in Method::ALL.iter() {
+        for (number, code) in CODE_NAMES.iter().enumerate() {
+            let count: u64 = of_shards(*method).map(|it| it.handled[number].get()).sum();
+            with_labels(*method, |labels| {
+                let code: (&str, &dyn fmt::Display) = ("grpc_code", code);
+                let labels = [&[code], labels].concat();
+                page.series(name, &labels, count);
+            });
+        }
+    }
+    let name = "grpc_server_handling_seconds";
+    page.head(name, "Durations of gRPC calls.", "histogram");
+    for method in Method::ALL.iter() {
+        let took = Histogram::new(&BOUNDS);
+        of_shards(*method).for_each(|it| took.add(&it.took));
+        with_labels(*method, |labels| page.duration_series(&took, name, labels));
+    }
+    show_clients(page, shards);
+}
+
+/// Renders the metrics of calls that a member has and a proxy lacks: durations of requests, and failed promotions.
+pub(super) fn show_requests<'a>(page: &mut Page, shards: impl Iterator<Item = &'a Calls> + Clone) {
+    let name = "etcd_server_request_duration_seconds";
+    page.head(name, "Durations of reads, and of requests that go through raft.", "histogram");
+    for (method, kind) in Method::ALL.iter().filter_map(|it| Some((*it, request_type(*it)?))) {
+        for is_success in [false, true] {
+            let took = Histogram::new(&REQUEST_BOUNDS);
+            for calls in shards.clone() {
+                took.add(&calls.method(method).requests[usize::from(is_success)]);
+            }
+            if took.count() > 0 {
+                page.duration_series(&took, name, &[("success", &is_success), ("type", &kind)]);
+            }
+        }
+    }
+    let name = "etcd_server_learner_promote_failures";
+    page.head(name, "Failed calls of MemberPromote, by status code.", "counter");
+    for (code, reason) in CODE_NAMES.iter().enumerate().skip(1) {
+        let of = |calls: &Calls| calls.method(Method::MemberPromote).handled[code].get();
+        let count: u64 = shards.clone().map(of).sum();
+        if count > 0 {
+            page.series(name, &[("Reason", reason)], count);
+        }
+    }
+}
+
+/// The label `type` of `method` in `etcd_server_request_duration_seconds`. `None` if etcd does not measure the method.
+fn request_type(method: Method) -> Option<String> {
+    use Method::{Alarm, Compact, DeleteRange, LeaseGrant, LeaseRevoke, Put, Range, Txn};
+    let (service, name) = method.names();
+    match method {
+        Compact => Some("Compaction".to_owned()),
+        Range | Put | DeleteRange | Txn | LeaseGrant | LeaseRevoke | Alarm => Some(name.to_owned()),
+        _ if service == "etcdserverpb.Auth" => {
+            Some(format!("Auth{}", name.trim_start_matches("Auth")))
+        }
+        _ => None,
+    }
+}
+
+fn with_labels(method: Method, show: impl FnOnce(Labels<'_>)) {
+    let (service, name) = method.names();
+    let kind = match method.streaming() {
+        Streaming::Unary => "unary",
+        Streaming::Answers => "server_stream",
+        Streaming::Both => "bidi_stream",
+    };
+    show(&[("grpc_method", &name), ("grpc_service", &service), ("grpc_type", &kind)]);
+}
+
+fn show_clients<'a>(page: &mut Page, shards: impl Iterator<Item = &'a Calls>) {
+    let mut sums = std::collections::BTreeMap::<(String, &str), u64>::new();
+    for calls in shards {
+        let known = calls
+            .clients
+            .iter()
+            .filter_map(|client| client.version.get().map(|version| (version.to_string(), client)));
+        for (version, client) in known.chain([("other".to_owned(), &calls.other_clients)]) {
+            for (kind, count) in [("stream", &client.streams), ("unary", &client.unary)] {
+                *sums.entry((version.clone(), kind)).or_default() += count.get();
+            }
+        }
+    }
+    let name = "etcd_server_client_requests_total";
+    page.head(name, "gRPC calls by the API version of the client.", "counter");
+    for ((version, kind), count) in sums.into_iter().filter(|(_, count)| *count > 0) {
+        page.series(name, &[("client_api_version", &version), ("type", &kind)], count);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use urd_rpc::Code;
+    use urd_rpc::counters::{CLIENTS_MAX, ClientVersion, Moment};
+
+    use super::*;
+
+    fn page(shards: &[Calls]) -> String {
+        let mut page = Page(String::new());
+        show(&mut page, shards.iter());
+        page.0
+    }
+
+    #[test]
+    fn calls_of_all_shards_are_added_up_by_method_and_code() {
+        let shards = [Calls::default(), Calls::default()];
+        let version = ClientVersion::from("3.7");
+        for calls in &shards {
+            let start = calls.started(Method::Put, version);
+            calls.received(Method::Put);
+            calls.handled(Method::Put, Code::Unavailable, start);
+        }
+        let start = shards[0].started(Method::Watch, ClientVersion::default());
+        // Well below the bound of its bucket, because the test may have to wait for a CPU.
+        let long_ago = Moment(start.0.saturating_sub(Duration::from_secs(3)));
+        shards[0].handled(Method::Watch, Code::Cancelled, long_ago);
+        let text = page(&shards);
+        let put = "grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"";
+        let watch =
+            "grpc_method=\"Watch\",grpc_service=\"etcdserverpb.Watch\",grpc_type=\"bidi_stream\"";
+        for line in [
+            format!("grpc_server_started_total{{{put}}} 2"),
+            format!("grpc_server_msg_received_total{{{put}}} 2"),
+            format!("grpc_server_msg_sent_total{{{put}}} 0"),
+            format!("grpc_server_handled_total{{grpc_code=\"Unavailable\",{put}}} 2"),
+            format!("grpc_server_handled_total{{grpc_code=\"OK\",{put}}} 0"),
+            format!("grpc_server_handled_total{{grpc_code=\"Canceled\",{watch}}} 1"),
+            format!("grpc_server_handling_seconds_bucket{{{watch},le=\"2.5\"}} 0"),
+            format!("grpc_server_handling_seconds_bucket{{{watch},le=\"5\"}} 1"),
+            format!("grpc_server_handling_seconds_count{{{put}}} 2"),
+            "etcd_server_client_requests_total{client_api_version=\"3.7\",type=\"unary\"} 2".into(),
+            "etcd_server_client_requests_total{client_api_version=\"unknown\",type=\"stream\"} 1"
+                .into(),
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line}\n{text}");
+        }
+    }
+
+    #[test]
+    fn the_number_of_client_versions_is_limited() {
+        let calls = Calls::default();
+        for number in 0..1000 {
+            calls.started(Method::Range, ClientVersion::from(&*format!("v{number}")));
+        }
+        let text = page(&[calls]);
+        let series = text.lines().filter(|line| line.starts_with("etcd_server_client_requests"));
+        assert_eq!(series.count(), CLIENTS_MAX + 1);
+        let other = "{client_api_version=\"other\",type=\"unary\"} 984\n";
+        assert!(text.contains(other), "{text}");
+    }
+}

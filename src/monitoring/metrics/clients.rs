@@ -1,0 +1,71 @@
+//! Metrics of client connections and their calls.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+
+use urd_rpc::counters::Calls;
+
+use super::Metrics;
+use super::calls;
+use super::page::Page;
+
+#[derive(Debug, Default)]
+pub(super) struct Clients {
+    connections: AtomicU64,
+    bytes_received: AtomicU64,
+    bytes_sent: AtomicU64,
+    /// The counters of calls, by shard. A shard registers them when it starts to serve.
+    calls: Vec<OnceLock<Arc<Calls>>>,
+}
+
+/// The counters of a shard's connections.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Network {
+    /// Open connections.
+    pub connections: u64,
+    pub bytes_received: u64,
+    pub bytes_sent: u64,
+}
+
+impl Metrics {
+    /// Registers the counters of a shard's calls.
+    ///
+    /// # Panics
+    /// If the shard does not exist.
+    pub fn serve(&self, shard: usize, calls: &Arc<Calls>) {
+        let registered = self.clients.calls.get(shard).expect("invariant: the shard exists");
+        registered.get_or_init(|| Arc::clone(calls));
+    }
+
+    /// The number of gRPC calls that clients have started.
+    pub fn calls_started(&self) -> u64 {
+        let shards = self.clients.calls.iter().filter_map(OnceLock::get);
+        shards.map(|calls| calls.started_in_all()).sum()
+    }
+
+    /// Adds the difference between two readings of a shard's network counters to the member's totals.
+    pub fn network(&self, before: Network, now: Network) {
+        let clients = &self.clients;
+        clients.connections.fetch_add(now.connections.wrapping_sub(before.connections), Relaxed);
+        clients.bytes_received.fetch_add(now.bytes_received - before.bytes_received, Relaxed);
+        clients.bytes_sent.fetch_add(now.bytes_sent - before.bytes_sent, Relaxed);
+    }
+}
+
+impl Clients {
+    pub(super) fn new(shards: usize) -> Self {
+        Self { calls: (0..shards).map(|_| OnceLock::new()).collect(), ..Self::default() }
+    }
+
+    pub(super) fn show(&self, page: &mut Page) {
+        let open = self.connections.load(Relaxed);
+        page.gauge("urd_network_client_connections", "Open client connections.", open);
+        let name = "etcd_network_client_grpc_received_bytes_total";
+        page.counter(name, "Bytes received from clients.", self.bytes_received.load(Relaxed));
+        let name = "etcd_network_client_grpc_sent_bytes_total";
+        page.counter(name, "Bytes sent to clients.", self.bytes_sent.load(Relaxed));
+        let shards = self.calls.iter().filter_map(OnceLock::get).map(|calls| &**calls);
+        calls::show(page, shards.clone());
+        calls::show_requests(page, shards);
+    }
+}

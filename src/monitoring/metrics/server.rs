@@ -1,0 +1,161 @@
+//! Metrics of the member: leader, versions, proposals, health checks and alarms.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use arc_swap::ArcSwap;
+use urd_api::limits::Limits;
+use urd_base::identity::Identity;
+use urd_base::version::ETCD_VERSION;
+use urd_member::published::Published;
+use urd_proto::etcdserverpb::AlarmType;
+
+use super::Metrics;
+use super::page::Page;
+
+#[derive(Debug, Default)]
+pub struct Server {
+    pub requests_applied: AtomicU64,
+    pub(super) commits_slow: AtomicU64,
+    pub(super) proposals_pending: AtomicU64,
+    pub(super) proposals_failed: AtomicU64,
+    pub(super) entries_prefetched: AtomicU64,
+    /// Changes of the leader. As in etcd, a change counts only if the new leader is known.
+    pub leader_changes: AtomicU64,
+    pub heartbeats_late: AtomicU64,
+    pub(super) reads_failed: AtomicU64,
+    pub(super) reads_slow: AtomicU64,
+    pub(super) is_installing: AtomicU64,
+    pub learners_promoted: AtomicU64,
+    pub(super) quota_nearly_used: AtomicU64,
+    /// Outcomes of health checks, by endpoint and check. Checks are few and rare, so each change copies the map.
+    checks: ArcSwap<BTreeMap<(&'static str, &'static str), Checks>>,
+}
+
+/// How often one health check has passed and failed, and its latest result.
+#[derive(Clone, Copy, Debug, Default)]
+struct Checks {
+    passed: u64,
+    failed: u64,
+    /// Whether this health check passed the last time that it ran.
+    passes: bool,
+}
+
+impl Metrics {
+    /// Counts the result of a single named check within `/livez` or `/readyz`, or of `/health` as a whole.
+    pub fn health_checked(&self, endpoint: &'static str, check: &'static str, passes: bool) {
+        self.server.checks.rcu(|checks| {
+            let mut checks = BTreeMap::clone(checks);
+            let outcomes = checks.entry((endpoint, check)).or_default();
+            outcomes.passed += u64::from(passes);
+            outcomes.failed += u64::from(!passes);
+            outcomes.passes = passes;
+            checks
+        });
+    }
+}
+
+impl Server {
+    pub(super) fn show(
+        &self,
+        page: &mut Page,
+        identity: &Identity,
+        limits: &Limits,
+        published: &Published,
+    ) {
+        let leads = published.leader == Some(identity.member);
+        let has_leader = u8::from(published.leader.is_some());
+        page.gauge("etcd_server_has_leader", "Whether a leader is known.", has_leader);
+        page.gauge("etcd_server_is_leader", "Whether this member leads.", u8::from(leads));
+        let is_learner = u8::from(published.view.members().is_learner(identity.member));
+        page.gauge("etcd_server_is_learner", "Whether this member is a learner.", is_learner);
+        let help = "Bytes of data at which writes are rejected; negative: no quota.";
+        page.gauge("etcd_server_quota_backend_bytes", help, limits.quota_bytes);
+        let help = "Whether 80 % of the space quota are used.";
+        let nearly_used = self.quota_nearly_used.load(Relaxed);
+        page.gauge("urd_server_quota_nearly_used", help, nearly_used);
+        let help = "Version of etcd whose API this member has.";
+        page.fact("etcd_server_version", help, ("server_version", &ETCD_VERSION));
+        let members = published.view.members();
+        let cluster = members.etcd_version().rsplit_once('.').map_or("", |(version, _)| version);
+        let help = "Cluster version of etcd's API.";
+        page.fact("etcd_cluster_version", help, ("cluster_version", &cluster));
+        let help =
+            "Protocol version that all members understand. It is raised at the end of an upgrade.";
+        page.gauge("urd_cluster_version", help, members.version());
+        page.fact("etcd_server_id", "This member's id.", ("server_id", &identity.member));
+        self.show_proposals(page, published);
+        self.show_events(page);
+        self.show_checks(page);
+        let name = "etcd_debugging_server_alarms";
+        page.head(name, "Raised alarms, by type and by the member that caused them.", "gauge");
+        for alarm in published.view.alarms(AlarmType::None) {
+            let (member, kind) = (format!("{:x}", alarm.member_id), alarm.alarm().as_str_name());
+            page.series(name, &[("alarm_type", &kind), ("server_id", &member)], 1);
+        }
+    }
+
+    fn show_proposals(&self, page: &mut Page, published: &Published) {
+        let committed = published.committed.0;
+        page.gauge("etcd_server_proposals_committed_total", "Newest committed entry.", committed);
+        let applied = published.view.applied().0;
+        page.gauge("etcd_server_proposals_applied_total", "Newest applied entry.", applied);
+        let pending = self.proposals_pending.load(Relaxed);
+        page.gauge("etcd_server_proposals_pending", "Entries not yet applied.", pending);
+        let name = "etcd_server_proposals_failed_total";
+        page.counter(name, "Failed proposals.", self.proposals_failed.load(Relaxed));
+        let help = "Times that applying entries took longer than --warning-apply-duration.";
+        page.counter("etcd_server_slow_apply_total", help, self.commits_slow.load(Relaxed));
+        let name = "urd_server_requests_applied_total";
+        page.counter(name, "Requests applied.", self.requests_applied.load(Relaxed));
+        let name = "urd_server_entries_touched_total";
+        let help = "Entries whose pages were prefetched because memory was short.";
+        page.counter(name, help, self.entries_prefetched.load(Relaxed));
+    }
+
+    fn show_events(&self, page: &mut Page) {
+        let name = "etcd_server_leader_changes_seen_total";
+        let help = "Changes of the leader that this member has seen.";
+        page.counter(name, help, self.leader_changes.load(Relaxed));
+        let name = "etcd_server_heartbeat_send_failures_total";
+        let help =
+            "Heartbeats that this member sent too late as the leader, because it was overloaded.";
+        page.counter(name, help, self.heartbeats_late.load(Relaxed));
+        let help = "Read index requests that were repeated because no response arrived in time.";
+        page.counter("etcd_server_slow_read_indexes_total", help, self.reads_slow.load(Relaxed));
+        let name = "etcd_server_read_indexes_failed_total";
+        page.counter(name, "Read index requests that failed.", self.reads_failed.load(Relaxed));
+        let name = "etcd_server_learner_promote_successes";
+        let help = "Learners that this member promoted as the leader.";
+        page.counter(name, help, self.learners_promoted.load(Relaxed));
+        let installing = self.is_installing.load(Relaxed);
+        let help = "Whether a snapshot from another member is being installed.";
+        page.gauge("etcd_server_snapshot_apply_in_progress_total", help, installing);
+    }
+
+    fn show_checks(&self, page: &mut Page) {
+        let checks = self.checks.load();
+        let whole = checks.get(&WHOLE).copied().unwrap_or_default();
+        page.counter("etcd_server_health_success", "Passed checks of /health.", whole.passed);
+        page.counter("etcd_server_health_failures", "Failed checks of /health.", whole.failed);
+        let named = checks.iter().filter(|(check, _)| **check != WHOLE);
+        let name = "etcd_server_healthcheck";
+        let help = "Last result of each check of /livez and /readyz: 1 if it passed.";
+        page.head(name, help, "gauge");
+        for ((endpoint, check), outcomes) in named.clone() {
+            page.series(name, &[("name", check), ("type", endpoint)], u8::from(outcomes.passes));
+        }
+        let name = "etcd_server_healthchecks_total";
+        page.head(name, "Checks of /livez and /readyz.", "counter");
+        for ((endpoint, check), outcomes) in named {
+            for (status, count) in [("success", outcomes.passed), ("error", outcomes.failed)] {
+                let labels: [(&str, &dyn std::fmt::Display); 3] =
+                    [("name", check), ("status", &status), ("type", endpoint)];
+                page.series(name, &labels, count);
+            }
+        }
+    }
+}
+
+/// The (endpoint, check name) under which results of `/health` are counted. It is counted as a whole, so the name is empty.
+const WHOLE: (&str, &str) = ("health", "");

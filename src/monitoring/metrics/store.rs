@@ -1,0 +1,186 @@
+//! Metrics of the store: sizes, operations, watchers, leases and compactions.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use urd_api::operations::Operations;
+use urd_api::v3::watch::Watched;
+use urd_base::durations::{Histogram, doubling};
+use urd_member::Applied;
+use urd_member::published::Published;
+use urd_store::lease::LeaseChange;
+
+use super::Metrics;
+use super::page::Page;
+
+/// etcd's bucket bounds for the pauses of a compaction. Histograms print seconds, but this metric is in milliseconds, so its
+/// bounds and values are multiplied by 1000.
+const PAUSE_BOUNDS: [Duration; 13] = doubling(Duration::from_secs(1));
+/// etcd's bucket bounds for the duration of a compaction, multiplied by 1000 because the metric is in milliseconds.
+const COMPACTION_BOUNDS: [Duration; 14] = doubling(Duration::from_secs(100));
+/// Bucket bounds for the TTLs of leases: from a second to three months.
+const TTL_BOUNDS: [Duration; 24] = doubling(Duration::from_secs(1));
+
+#[derive(Debug)]
+pub(super) struct Store {
+    pub(super) counts: Counts,
+    lease_ttls: Histogram<24>,
+    /// Duration of each background job of a compaction, multiplied by 1000 because etcd's metric is in milliseconds.
+    pub(super) compaction_slices: Histogram<13>,
+    pub(super) compactions: Histogram<14>,
+    /// The counters of watchers, by shard.
+    watchers: Vec<Watchers>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Counts {
+    puts: AtomicU64,
+    deletes: AtomicU64,
+    txns: AtomicU64,
+    ranges: AtomicU64,
+    leases_granted: AtomicU64,
+    /// Revoked leases, including expired ones.
+    leases_revoked: AtomicU64,
+    leases_expired: AtomicU64,
+    pub(super) leases_renewed: AtomicU64,
+    pub(super) changes_compacted: AtomicU64,
+    /// When the last compaction ended, in seconds of Unix time.
+    pub(super) last_compaction: AtomicU64,
+}
+
+/// The counts of watch streams, watchers and events that one shard has last reported.
+#[derive(Debug, Default)]
+struct Watchers {
+    streams: AtomicU64,
+    watchers: AtomicU64,
+    lagging: AtomicU64,
+    events_pending: AtomicU64,
+    events_sent: AtomicU64,
+}
+
+impl Metrics {
+    /// Adds served `Range` requests to `etcd_mvcc_range_total`.
+    pub fn ranges(&self, ranges: u64) {
+        self.store.counts.ranges.fetch_add(ranges, Relaxed);
+    }
+
+    /// Replaces the counters of a shard's watchers.
+    pub fn watched(&self, shard: usize, watched: &Watched) {
+        let Some(watchers) = self.store.watchers.get(shard) else { return };
+        watchers.streams.store(watched.streams as u64, Relaxed);
+        watchers.watchers.store(watched.watchers as u64, Relaxed);
+        watchers.lagging.store(watched.behind as u64, Relaxed);
+        watchers.events_pending.store(watched.events_pending as u64, Relaxed);
+        watchers.events_sent.store(watched.events_sent, Relaxed);
+    }
+}
+
+impl Store {
+    pub(super) fn new(shards: usize) -> Self {
+        Self {
+            counts: Counts::default(),
+            lease_ttls: Histogram::new(&TTL_BOUNDS),
+            compaction_slices: Histogram::new(&PAUSE_BOUNDS),
+            compactions: Histogram::new(&COMPACTION_BOUNDS),
+            watchers: (0..shards).map(|_| Watchers::default()).collect(),
+        }
+    }
+
+    /// Adds the applied entries' puts, deletions, transactions, ranges, lease grants and revocations to the metrics.
+    pub(super) fn count(&self, applied: &Applied) {
+        let counts = &self.counts;
+        for change in applied.leases() {
+            match change {
+                LeaseChange::Granted { ttl, .. } => {
+                    counts.leases_granted.fetch_add(1, Relaxed);
+                    let seconds = u64::try_from(*ttl).unwrap_or_default();
+                    self.lease_ttls.observe(Duration::from_secs(seconds));
+                }
+                LeaseChange::Revoked { expired, .. } => {
+                    counts.leases_revoked.fetch_add(1, Relaxed);
+                    counts.leases_expired.fetch_add(u64::from(*expired), Relaxed);
+                }
+                LeaseChange::Replaced | LeaseChange::Released { .. } | LeaseChange::HoldEnded => {}
+            }
+        }
+        let mut operations = Operations::default();
+        applied.outcomes().flatten().flatten().for_each(|response| operations.add(response));
+        counts.puts.fetch_add(operations.puts, Relaxed);
+        counts.deletes.fetch_add(operations.deletes, Relaxed);
+        counts.txns.fetch_add(operations.txns, Relaxed);
+        counts.ranges.fetch_add(operations.ranges, Relaxed);
+    }
+
+    pub(super) fn show(&self, page: &mut Page, published: &Published) {
+        let (sizes, view, counts) = (&published.sizes, &published.view, &self.counts);
+        page.gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of the store.", sizes.bytes);
+        let used = sizes.bytes_in_use;
+        let help = "Bytes of the data that are kept.";
+        page.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", help, used);
+        page.gauge("urd_store_files", "Files of the store.", sizes.files);
+        page.gauge("urd_store_runs", "Runs in files that a look-up may have to ask.", sizes.runs);
+        let unwritten = sizes.unwritten_bytes + sizes.leaving_bytes;
+        let help = "Bytes of changes that are in no file yet.";
+        page.gauge("urd_store_unwritten_bytes", help, unwritten);
+        page.gauge("etcd_debugging_mvcc_keys_total", "Keys.", view.live_keys());
+        let revision = view.revision().0;
+        page.gauge("etcd_debugging_mvcc_current_revision", "Current revision.", revision);
+        let compacted = view.compacted().0;
+        page.gauge("etcd_debugging_mvcc_compact_revision", "Compacted revision.", compacted);
+        let auth = view.auth().revision();
+        page.gauge("etcd_debugging_auth_revision", "Revision of users and roles.", auth);
+        page.counter("etcd_mvcc_put_total", "Puts applied.", counts.puts.load(Relaxed));
+        page.counter("etcd_mvcc_delete_total", "Deletions applied.", counts.deletes.load(Relaxed));
+        page.counter("etcd_mvcc_txn_total", "Transactions applied.", counts.txns.load(Relaxed));
+        page.counter("etcd_mvcc_range_total", "Ranges served.", counts.ranges.load(Relaxed));
+        self.show_leases(page);
+        self.show_watchers(page);
+        self.show_compactions(page);
+    }
+
+    fn show_leases(&self, page: &mut Page) {
+        let counts = &self.counts;
+        let name = "etcd_debugging_server_lease_expired_total";
+        page.counter(name, "Expired leases.", counts.leases_expired.load(Relaxed));
+        let name = "etcd_debugging_lease_granted_total";
+        page.counter(name, "Leases granted.", counts.leases_granted.load(Relaxed));
+        let name = "etcd_debugging_lease_revoked_total";
+        page.counter(name, "Revoked and expired leases.", counts.leases_revoked.load(Relaxed));
+        let name = "etcd_debugging_lease_renewed_total";
+        page.counter(name, "Keep-alives of leases.", counts.leases_renewed.load(Relaxed));
+        let help = "TTLs of granted leases, in seconds.";
+        page.durations(&self.lease_ttls, "etcd_debugging_lease_ttl_total", help);
+    }
+
+    fn show_watchers(&self, page: &mut Page) {
+        let sum = |value: fn(&Watchers) -> &AtomicU64| {
+            self.watchers.iter().map(|shard| value(shard).load(Relaxed)).sum::<u64>()
+        };
+        let streams = sum(|shard| &shard.streams);
+        page.gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams.", streams);
+        let watchers = sum(|shard| &shard.watchers);
+        page.gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", watchers);
+        let lagging = sum(|shard| &shard.lagging);
+        page.gauge("etcd_debugging_mvcc_slow_watcher_total", "Lagging watchers.", lagging);
+        let pending = sum(|shard| &shard.events_pending);
+        let help = "Events not sent to watchers yet.";
+        page.gauge("etcd_debugging_mvcc_pending_events_total", help, pending);
+        let sent = sum(|shard| &shard.events_sent);
+        page.counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.", sent);
+    }
+
+    fn show_compactions(&self, page: &mut Page) {
+        let name = "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds";
+        let help =
+            "Durations of the background jobs of compactions. Requests do not wait for them.";
+        page.durations(&self.compaction_slices, name, help);
+        let name = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds";
+        page.durations(&self.compactions, name, "Durations of compactions.");
+        let removed = self.counts.changes_compacted.load(Relaxed);
+        let name = "etcd_debugging_mvcc_db_compaction_keys_total";
+        page.counter(name, "Old versions of keys removed by compactions.", removed);
+        let name = "etcd_debugging_mvcc_db_compaction_last";
+        let last = self.counts.last_compaction.load(Relaxed);
+        page.gauge(name, "Unix time of the end of the last compaction.", last);
+    }
+}

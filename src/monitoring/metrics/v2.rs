@@ -1,0 +1,43 @@
+//! Metrics of the v2 API.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use urd_api::v2::Tally;
+use urd_member::published::Published;
+
+use super::page::Page;
+
+pub(super) fn show(page: &mut Page, tally: &Tally, published: &Published) {
+    let counts = published.view.v2_statistics();
+    let (found, not_found) = (tally.gets.load(Relaxed), tally.gets_failed.load(Relaxed));
+    let name = "etcd_debugging_store_reads_total";
+    page.head(name, "Reads of v2 keys, failed ones included.", "counter");
+    page.series(name, &[("action", &"get")], found + not_found);
+    let name = "etcd_debugging_store_reads_failed_total";
+    page.head(name, "Reads of v2 keys that do not exist.", "counter");
+    page.series(name, &[("action", &"get")], not_found);
+    let writes = [
+        ("set", counts.sets),
+        ("create", counts.creates),
+        ("update", counts.updates),
+        ("delete", counts.deletes),
+        ("compareAndSwap", counts.swaps),
+        ("compareAndDelete", counts.compared_deletes),
+    ];
+    let name = "etcd_debugging_store_writes_total";
+    page.head(name, "Changes of v2 keys, failed ones included.", "counter");
+    for (action, ends) in &writes {
+        page.series(name, &[("action", action)], ends.success + ends.fail);
+    }
+    let name = "etcd_debugging_store_writes_failed_total";
+    page.head(name, "Changes of v2 keys that failed.", "counter");
+    for (action, ends) in &writes {
+        page.series(name, &[("action", action)], ends.fail);
+    }
+    let name = "etcd_debugging_store_expires_total";
+    page.counter(name, "Expired v2 keys.", counts.expired);
+    let name = "etcd_debugging_store_watch_requests_total";
+    page.counter(name, "Requests that wait for changes of v2 keys.", tally.waits.load(Relaxed));
+    let waiting = tally.waiters.load(Relaxed);
+    page.gauge("etcd_debugging_store_watchers", "Such requests in progress.", waiting);
+}

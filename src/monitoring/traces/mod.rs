@@ -1,0 +1,90 @@
+//! Traces for OpenTelemetry: a span for each sampled call, with etcd's names and attributes.
+//!
+//! ```text
+//! etcdserverpb.KV/Put            the call
+//! └─ put {key: "a"}              etcd's name of the operation
+//!    ├─ queue   ├─ log   ├─ replicate   └─ apply     where the time of a write went
+//! ```
+//!
+//! [`Tracer::observe`] decides about each call. The parent comes from the call's metadata
+//! ([`TraceParent`](urd_rpc::trace_parent::TraceParent)). `span` follows a sampled call, `operation` has the names and
+//! attributes, and `export` sends the spans from a separate thread. `otlp` has the messages of the collector's protocol.
+//!
+//! Without `--enable-distributed-tracing` there is no tracer.
+
+mod export;
+mod operation;
+mod otlp;
+mod span;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::sync::Arc;
+
+use urd_config::traces::{MILLION, Options};
+use urd_rpc::Call;
+use urd_rpc::observed::Observer;
+
+use self::export::Exporter;
+pub use self::export::Status;
+use self::span::{Span, SpanContext};
+
+/// Decides which calls are traced. All shards share it.
+#[derive(Debug)]
+pub struct Tracer {
+    /// The sampling rate as a fraction of 2^63. A trace is recorded if 63 bits of its random id are below this number.
+    ids_below: u64,
+    exporter: Exporter,
+}
+
+impl Tracer {
+    /// Starts the thread that sends spans to the collector, which may be unreachable. `begin` runs first on that thread.
+    ///
+    /// # Errors
+    /// The thread cannot be started, or the collector's address is invalid.
+    pub fn start(
+        options: &Options,
+        status: Arc<Status>,
+        begin: impl FnOnce() + Send + 'static,
+    ) -> io::Result<Arc<Self>> {
+        let exporter = Exporter::start(options, status, begin)?;
+        Ok(Arc::new(Self { ids_below: ids_below(options.rate), exporter }))
+    }
+
+    /// Traces a call if it is sampled.
+    pub fn observe(&self, mut call: Call) -> Call {
+        if let Some(place) = self.place(&call) {
+            let span = Span::begin(self.exporter.clone(), place, &call);
+            call.reply = span.attach(call.reply);
+        }
+        call
+    }
+
+    /// The context of a call's span, or `None` if it is not sampled. As in etcd, a call with a `traceparent` follows that
+    /// header's "sampled" flag. Other calls are sampled at the configured rate.
+    fn place(&self, call: &Call) -> Option<SpanContext> {
+        if let Some(parent) = call.parent {
+            let place = SpanContext { trace: parent.trace, parent: Some(parent.span) };
+            return parent.is_sampled.then_some(place);
+        }
+        let trace = fastrand::u128(1..).to_be_bytes();
+        is_sampled(trace, self.ids_below).then_some(SpanContext { trace, parent: None })
+    }
+
+    /// Sends the queued spans, and blocks for at most `export::FLUSH_TIMEOUT`.
+    pub fn flush(&self) {
+        self.exporter.flush();
+    }
+}
+
+fn ids_below(rate: u32) -> u64 {
+    let below = u128::from(rate) * (1 << 63) / u128::from(MILLION);
+    u64::try_from(below).unwrap_or(u64::MAX)
+}
+
+/// Whether a trace is recorded. The id alone decides, so all processes with equal rates sample the same traces.
+fn is_sampled(trace: [u8; 16], ids_below: u64) -> bool {
+    let id = u128::from_be_bytes(trace) as u64;
+    id >> 1 < ids_below
+}

@@ -1,0 +1,125 @@
+//! etcd's names and attributes for the operations inside calls.
+
+use bytes::Bytes;
+use prost::Message;
+use urd_proto::etcdserverpb as pb;
+use urd_proto::etcdserverpb::request_op::Request;
+use urd_proto::etcdserverpb::watch_request::RequestUnion;
+use urd_rpc::Method;
+use urd_store as store;
+
+use super::otlp::Attribute;
+
+/// The name and the attributes of the trace span for an operation inside a call, such as `put` or `range`.
+pub(super) type Operation = (&'static str, Vec<Attribute>);
+
+/// The span name and attributes for a gRPC request. `None` if etcd has no span for it, or if the request is malformed.
+pub(super) fn of(method: Method, message: &Bytes) -> Option<Operation> {
+    fn read<M: Message + Default>(message: &Bytes) -> Option<M> {
+        M::decode(message.clone()).ok()
+    }
+    Some(match method {
+        Method::Range => range("range", &read(message)?),
+        Method::RangeStream => range("range_streaming", &read(message)?),
+        Method::Put => {
+            ("put", vec![Attribute::bytes("key", &read::<pb::PutRequest>(message)?.key)])
+        }
+        Method::DeleteRange => {
+            let request: pb::DeleteRangeRequest = read(message)?;
+            ("delete_range", bounds(&request.key, &request.range_end))
+        }
+        Method::Txn => ("txn", txn(&urd_proto::txn::decode(message).ok()?)),
+        Method::Compact => {
+            let request: pb::CompactionRequest = read(message)?;
+            let attributes = vec![
+                Attribute::bool("is_physical", request.physical),
+                Attribute::number("rev", request.revision),
+            ];
+            ("compact", attributes)
+        }
+        Method::LeaseGrant => {
+            let request: pb::LeaseGrantRequest = read(message)?;
+            let attributes =
+                vec![Attribute::number("id", request.id), Attribute::number("ttl", request.ttl)];
+            ("lease_grant", attributes)
+        }
+        Method::LeaseRevoke => {
+            let request: pb::LeaseRevokeRequest = read(message)?;
+            ("lease_revoke", vec![Attribute::number("id", request.id)])
+        }
+        Method::LeaseKeepAlive => {
+            let request: pb::LeaseKeepAliveRequest = read(message)?;
+            ("lease_renew", vec![Attribute::number("id", request.id)])
+        }
+        Method::Watch => match read::<pb::WatchRequest>(message)?.request_union? {
+            RequestUnion::CreateRequest(request) => ("watch", watch(&request)),
+            RequestUnion::CancelRequest(_) | RequestUnion::ProgressRequest(_) => return None,
+        },
+        _ => return None,
+    })
+}
+
+fn bounds(key: &[u8], range_end: &[u8]) -> Vec<Attribute> {
+    vec![Attribute::bytes("range_begin", key), Attribute::bytes("range_end", range_end)]
+}
+
+fn range(name: &'static str, request: &pb::RangeRequest) -> Operation {
+    let mut attributes = bounds(&request.key, &request.range_end);
+    attributes.extend([
+        Attribute::number("rev", request.revision),
+        Attribute::number("limit", request.limit),
+        Attribute::bool("count_only", request.count_only),
+    ]);
+    if name == "range" {
+        attributes.push(Attribute::bool("keys_only", request.keys_only));
+    }
+    (name, attributes)
+}
+
+fn watch(request: &pb::WatchCreateRequest) -> Vec<Attribute> {
+    vec![
+        Attribute::bytes("key", &request.key),
+        Attribute::bytes("range_end", &request.range_end),
+        Attribute::number("start_rev", request.start_revision),
+        Attribute::bool("progress_notify", request.progress_notify),
+        Attribute::bool("prev_kv", request.prev_kv),
+        Attribute::bool("fragment", request.fragment),
+    ]
+}
+
+fn txn(request: &pb::TxnRequest) -> Vec<Attribute> {
+    let compared = request.compare.iter().map(|compare| &compare.key).find(|key| !key.is_empty());
+    let operations = || request.success.iter().filter_map(|operation| operation.request.as_ref());
+    let key = |operation: &Request| match operation {
+        Request::RequestPut(it) => it.key.clone(),
+        Request::RequestRange(it) => it.key.clone(),
+        Request::RequestDeleteRange(it) => it.key.clone(),
+        Request::RequestTxn(_) => Bytes::new(),
+    };
+    let kind = match operations().next() {
+        Some(Request::RequestPut(_)) => "put",
+        Some(Request::RequestRange(_)) => "range",
+        Some(Request::RequestDeleteRange(_)) => "delete_range",
+        Some(Request::RequestTxn(_)) => "txn",
+        None => "",
+    };
+    // The lease of the first put in the success branch. Without a put, the span reports -1, as in etcd.
+    let lease = operations().find_map(|operation| match operation {
+        Request::RequestPut(put) => Some(put.lease),
+        _ => None,
+    });
+    let count = |length: usize| i64::try_from(length).unwrap_or(i64::MAX);
+    vec![
+        Attribute::bytes("compare_first_key", compared.map_or(&[][..], |key| &key[..])),
+        Attribute::bytes(
+            "success_first_key",
+            &operations().map(key).find(|key| !key.is_empty()).unwrap_or_default(),
+        ),
+        Attribute::text("success_first_type", kind),
+        Attribute::number("success_first_lease", lease.unwrap_or(-1)),
+        Attribute::number("compare_len", count(request.compare.len())),
+        Attribute::number("success_len", count(request.success.len())),
+        Attribute::number("failure_len", count(request.failure.len())),
+        Attribute::bool("read_only", store::is_read_only(request)),
+    ]
+}

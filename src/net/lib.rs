@@ -1,0 +1,57 @@
+//! Clients' connections: listeners, TLS, HTTP/2 with gRPC, and HTTP/1.1.
+//!
+//! ```text
+//! Listener ── accepted ──> serve ── TLS ── sniff ──┬─ http2 ── grpc ──> Service::call ── Reply ──┐
+//!                                                  └─ http1 ─────────> Service::http             │
+//!                                   one task a connection, one send a poll <─────────────────────┘
+//! ```
+//!
+//! One port serves both protocols; a connection's first bytes show which one it uses. Each connection is one task of its
+//! shard's executor. A unary call needs no task, timer or channel: the poll that received it passes it to the
+//! service, and the response is a function call ([`urd_rpc::Reply`]). System calls dominate the cost of small calls,
+//! so all responses since the last poll are sent together.
+//!
+//! # Invariants
+//!
+//! - Each connection's memory is bounded: requests in progress and their bytes, incomplete requests, queued responses and
+//!   unsent frames (`options.rs` has the limits). At a limit the connection reads no new requests, or refuses the newest.
+//! - Each poll is bounded, so that a client that never stops sending does not delay other connections.
+//! - A malformed request gets an error status. Only malformed HTTP closes the connection.
+//! - A call keeps its slot until the service drops it, even if the client has reset its stream.
+//! - The shard's clock (`connections.rs`) closes connections whose client does not read or is silent for too long. A guard
+//!   (`http2/guard.rs`) closes those whose client floods the server.
+//!
+//! gzip is the only compression. The service bounds the size of a response, and `server` assigns connections to shards.
+
+mod accept;
+mod acks;
+mod connection;
+mod connections;
+mod control;
+mod deadline;
+mod descriptors;
+mod gateway;
+mod grpc;
+mod gzip;
+mod handshakes;
+mod held_acks;
+mod http1;
+mod http2;
+mod listener;
+mod options;
+mod sniff;
+mod statistics;
+mod transport;
+
+pub use accept::{accept, accept_all};
+pub use connection::{check_host, paced, serve, serve_encrypted};
+pub use connections::Connections;
+pub use http1::probe as http1_probe;
+pub use http2::probe;
+pub use listener::{BindError, Bound, Listener, ListenerOptions};
+pub use options::Options;
+pub use statistics::Statistics;
+pub use transport::Stream;
+
+#[cfg(test)]
+mod tests;

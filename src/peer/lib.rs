@@ -1,0 +1,44 @@
+//! Connections between members: raft messages, snapshots and requests, over TCP or unix sockets, with or without TLS.
+//! `FORMAT.md` describes the protocol.
+//!
+//! Each member dials every other one. Small messages have a *control* connection, so that a heartbeat never waits for
+//! entries; appends and forwarded proposals have a *bulk* connection, in order. Both are made again whenever they end, with
+//! a growing pause, to each of the peer's addresses in turn. Requests share a third connection, and each snapshot has one.
+//!
+//! Messages are dropped when a queue is full or a connection ends: raft sends them again. A connection ends when the peer
+//! neither sends anything, pings included, nor reads anything for a while.
+//!
+//! A connection begins with the cluster and the members at both ends. Members of other clusters or histories, unknown ones
+//! and removed ones are refused with a reason, which both sides log once. All that a peer sends is checked: its length before
+//! memory is reserved for it, its checksum, and what raft-rs does not check itself. Peers may run other releases: `shared`
+//! decides which ones are accepted.
+//!
+//! The crate knows neither raft's driver nor the log shard. Messages and requests go to a [`Handler`].
+
+mod address;
+mod connection;
+mod error;
+mod frame;
+mod incoming;
+mod liveness;
+mod outgoing;
+pub mod probe;
+mod queue;
+mod records;
+mod refused;
+mod remote;
+mod shared;
+mod snapshot_reader;
+mod snapshot_sender;
+#[cfg(test)]
+mod tests;
+mod transfer;
+mod transport;
+
+pub use self::address::{Address, Endpoint, Peer};
+pub use self::connection::{PROTOCOL, Stream, accept_tls};
+pub use self::error::{Refusal, RefusalReason, RequestError, SnapshotError};
+pub use self::records::{Anonymous, Records, Stored};
+pub use self::shared::{Handler, Options, ResponseFuture};
+pub use self::snapshot_reader::SnapshotReader;
+pub use self::transport::{Transport, request_once};

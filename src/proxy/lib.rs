@@ -1,0 +1,107 @@
+//! etcd's two proxies: `gateway start` ([`tcp`]) and `grpc-proxy start` ([`grpc`]).
+//!
+//! As in etcd, their flags are parsed by another library than a member's flags: they need two dashes, may come before
+//! `start`, and have no environment variables.
+
+pub(crate) mod grpc;
+mod options;
+pub(crate) mod tcp;
+
+use std::ffi::OsString;
+use std::fmt;
+use std::process::ExitCode;
+
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use urd_base::command_line::{accept_go_flags, commands_first};
+use urd_config::Config;
+use urd_system::logging;
+
+use self::options::{GatewayOptions, GrpcOptions};
+
+/// The command line of a proxy.
+#[derive(Parser)]
+#[command(name = "urd", disable_help_subcommand = true, max_term_width = 100)]
+struct Line {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// A TCP proxy to the healthy members of a cluster.
+    #[command(subcommand)]
+    Gateway(Gateway),
+    /// A proxy for etcd's v3 API, which shares watches, keep-alives and reads.
+    #[command(subcommand)]
+    GrpcProxy(GrpcProxy),
+}
+
+#[derive(Subcommand)]
+enum Gateway {
+    /// Start the gateway.
+    Start(GatewayOptions),
+}
+
+#[derive(Subcommand)]
+enum GrpcProxy {
+    /// Start the proxy.
+    Start(Box<GrpcOptions>),
+}
+
+/// The commands of both proxies, for the manual.
+pub fn commands() -> impl Iterator<Item = clap::Command> {
+    Line::command().get_subcommands().cloned().collect::<Vec<_>>().into_iter()
+}
+
+/// Whether the first argument asks for a proxy instead of a member.
+#[must_use]
+pub fn is_subcommand(arguments: &[OsString]) -> bool {
+    arguments.first().is_some_and(|first| first == "gateway" || first == "grpc-proxy")
+}
+
+/// Runs a proxy until it gets SIGTERM or SIGINT. `arguments` begin after the program's name.
+#[must_use]
+pub fn run(arguments: &[OsString]) -> ExitCode {
+    let line = [OsString::from("urd")].into_iter().chain(arguments.iter().cloned());
+    let program = accept_go_flags(Line::command());
+    let line = commands_first(&program, line.collect());
+    let matches = program.try_get_matches_from(line);
+    let command = match matches.and_then(|matches| Line::from_arg_matches(&matches)) {
+        Ok(Line { command }) => command,
+        Err(error) => {
+            let is_wrong = error.use_stderr();
+            // Ignore a failure to print: the output is closed.
+            error.print().ok();
+            return if is_wrong { ExitCode::FAILURE } else { ExitCode::SUCCESS };
+        }
+    };
+    let mut config = Config::default();
+    if matches!(&command, Command::GrpcProxy(GrpcProxy::Start(options)) if options.debug) {
+        config.log.level = urd_config::log::Level::Debug;
+    }
+    // Dropping this guard at the end writes the queued log lines.
+    let _log = match logging::init(&config.log) {
+        Ok(guard) => guard,
+        Err(error) => return failed(&error),
+    };
+    let ended = match command {
+        Command::Gateway(Gateway::Start(options)) => {
+            options.check().and_then(|gateway| gateway.run().map_err(|error| error.to_string()))
+        }
+        Command::GrpcProxy(GrpcProxy::Start(options)) => {
+            for warning in options.idle.warnings() {
+                tracing::warn!("{warning}");
+            }
+            options.check().and_then(|proxy| proxy.run().map_err(|error| error.to_string()))
+        }
+    };
+    match ended {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => failed(&error),
+    }
+}
+
+fn failed(error: &dyn fmt::Display) -> ExitCode {
+    urd_base::output::complain(format_args!("urd: {error}"));
+    ExitCode::FAILURE
+}

@@ -1,0 +1,40 @@
+//! The interface between connections (`net`) and services (`api`, `proxy`). It knows neither sockets nor the member.
+//!
+//! - A [`Service`] takes a [`Call`] or an HTTP request. The [`Scope`] of an address decides which requests it gets.
+//! - The response to a call goes to its [`Reply`]: an [`Encoded`] message, a [`ReplyStream`], or a [`Status`].
+//! - `layer` wraps a reply, to follow the call or to add its user. `observed` is the layer of the audit log and of traces.
+//! - [`gateway`] translates JSON requests to calls. [`cors`] and `hosts` check the origin and host of HTTP requests.
+//! - [`fair`] has the turns of connections, and the budget of memory.
+//! - [`slow`] logs slow calls, and `counters` counts all calls.
+
+pub mod body;
+pub mod call;
+pub mod cors;
+pub mod counters;
+pub mod encoded;
+pub mod fair;
+pub mod gateway;
+pub mod hosts;
+pub mod layer;
+pub mod method;
+pub mod observed;
+pub mod reply;
+pub mod responses;
+pub mod scope;
+mod secret;
+pub mod service;
+pub mod slow;
+pub mod status;
+pub mod trace_parent;
+pub mod waker;
+
+pub use body::{Body, Pieces};
+pub use call::{Call, Client, Credentials};
+pub use encoded::{Encoded, Frames};
+pub use method::Method;
+pub use reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond};
+pub use scope::{APART, Scope};
+pub use service::Service;
+pub use status::{Code, Status};
+
+pub use self::secret::Secret;

@@ -1,0 +1,142 @@
+//! The log of the process, in the format of etcd's log.
+//!
+//! ```text
+//! {"level":"info","ts":"2026-01-02T03:04:05.678901Z","caller":"net/mod.rs:7","msg":"..","key":1}
+//! ```
+//!
+//! Events come from `tracing`. `line` formats them, and a queue passes the lines to the thread of `writer`, so that a
+//! slow output never blocks a shard. `file` appends to log files and rotates them. Fields of spans are not logged.
+//!
+//! The configured level applies to Urd's own modules. Libraries log only warnings and errors, because an HTTP/2 library logs
+//! every frame at the level `debug`.
+
+mod file;
+mod line;
+mod sink;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+use std::io;
+use std::panic;
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use signal_hook::consts::SIGHUP;
+use signal_hook::flag;
+use thiserror::Error;
+use tracing::level_filters::LevelFilter;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{Registry, reload};
+use urd_base::ownership;
+use urd_config::log::{Format, Level, Options, Output, Rotation};
+
+use self::file::LogFile;
+pub use self::line::FATAL;
+use self::line::Lines;
+pub use self::sink::Sink;
+use self::writer::LogQueue;
+
+/// How long the end of the process waits until the last lines are written.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The filter of the log, for changes of its level.
+static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
+
+/// Why the log cannot be set up.
+#[derive(Debug, Error)]
+pub enum LogError {
+    /// A file of `--log-outputs` cannot be opened.
+    #[error("open the log file {}: {error}{}", path.display(), ownership::explain(path, error))]
+    Open { path: PathBuf, error: io::Error },
+    /// The thread that writes the log cannot be started.
+    #[error("start the thread of the log: {0}")]
+    Thread(io::Error),
+    /// The handler for SIGHUP cannot be set.
+    #[error("handle SIGHUP: {0}")]
+    Signal(io::Error),
+    /// Logging was already initialized in this process.
+    #[error("the log is already set up")]
+    Twice,
+}
+
+/// Flushes the queued log lines when it is dropped. Keep it until the process ends.
+#[must_use = "the last lines are written when this is dropped"]
+pub struct Guard {
+    queue: LogQueue,
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        self.queue.flush(FLUSH_TIMEOUT);
+    }
+}
+
+/// Sets up the log of the process. Panics are logged too, before the standard message about them.
+pub fn init(options: &Options) -> Result<Guard, LogError> {
+    let format = options.format;
+    if options.outputs.iter().any(|output| matches!(output, Output::File(_))) {
+        // Ignore SIGHUP, which tools such as logrotate send and which would end the process. A moved file is reopened anyway.
+        flag::register(SIGHUP, AtomicBool::default().into()).map_err(LogError::Signal)?;
+    }
+    let outputs = options.outputs.iter().map(|output| open(output, options.rotation.as_ref()));
+    let outputs = outputs.collect::<Result<Vec<_>, _>>()?;
+    let queue =
+        LogQueue::start(outputs, move |lost, error| line::of_lost_lines(format, lost, error))
+            .map_err(LogError::Thread)?;
+    let (filter, handle) = reload::Layer::new(filter(options.level));
+    let lines = Lines { queue: queue.clone(), format };
+    tracing_subscriber::registry()
+        .with(filter)
+        .with(lines)
+        .try_init()
+        .map_err(|_| LogError::Twice)?;
+    FILTER.set(handle).map_err(|_| LogError::Twice)?;
+    log_panics(queue.clone(), format);
+    Ok(Guard { queue })
+}
+
+/// Changes the level of the log. Does nothing before [`init`].
+pub fn set_level(level: Level) {
+    if let Some(handle) = FILTER.get() {
+        // Ignore the result: a reload fails only without the subscriber, which lives as long as the process.
+        handle.reload(filter(level)).ok();
+    }
+}
+
+fn open(
+    output: &Output,
+    rotation: Option<&Rotation>,
+) -> Result<Box<dyn io::Write + Send>, LogError> {
+    Ok(match output {
+        Output::Stderr => Box::new(io::stderr()),
+        Output::Stdout => Box::new(io::stdout()),
+        Output::File(path) => {
+            let file = LogFile::open(path, rotation, file::SHARED);
+            Box::new(file.map_err(|error| LogError::Open { path: path.clone(), error })?)
+        }
+    })
+}
+
+fn filter(level: Level) -> Targets {
+    let level = LevelFilter::from(level);
+    Targets::new()
+        .with_target("urd", level)
+        // Silence glommio: it warns if it cannot register its buffers, which Urd does not use.
+        .with_target("glommio", LevelFilter::OFF)
+        .with_default(level.min(LevelFilter::WARN))
+}
+
+/// Logs a panic and writes the queued lines: the process ends without dropping [`Guard`].
+fn log_panics(queue: LogQueue, format: Format) {
+    let report = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        queue.push(&line::of_panic(format, info));
+        queue.flush(FLUSH_TIMEOUT);
+        report(info);
+    }));
+}
