@@ -62,8 +62,8 @@ fn guarded(users: u64) -> Store {
     for nth in 0..ROLES {
         requests.push(AuthRequest::RoleAdd(AuthRoleAddRequest { name: role(nth) }));
         for range in 0..RANGES_OF_A_ROLE {
-            let (key, range_end) =
-                (format!("/{nth:03}/{range:03}/").into(), format!("/{nth:03}/{range:03}0").into());
+            let key = format!("/{nth:03}/{range:03}/").into();
+            let range_end = format!("/{nth:03}/{range:03}0").into();
             let perm_type = permission::Type::Readwrite.into();
             let perm = Some(Permission { perm_type, key, range_end });
             let request = AuthRoleGrantPermissionRequest { name: role(nth), perm };
@@ -106,7 +106,8 @@ fn apply(store: &mut Store, requests: Vec<AuthRequest>) {
 /// Revokes and grants a role again and again. Readers hold the snapshot from before each change, as shards do.
 fn changes(mut store: Store, operations: u64) -> u64 {
     for nth in 0..operations {
-        let (name, role) = (user(nth / 2 % 1000), role(nth / 2 % 1000 % ROLES));
+        let name = user(nth / 2 % 1000);
+        let role = role(nth / 2 % 1000 % ROLES);
         let request = match nth % 2 {
             0 => AuthRequest::UserRevokeRole(AuthUserRevokeRoleRequest { name, role }),
             _ => grant(name, role),

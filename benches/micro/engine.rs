@@ -96,7 +96,8 @@ fn get(snapshot: &Snapshot, gets: u64) -> u64 {
 }
 
 fn list(snapshot: &Snapshot, keys: u64) -> u64 {
-    let (mut rng, mut hash) = (Rng::with_seed(1), Hash::default());
+    let mut rng = Rng::with_seed(1);
+    let mut hash = Hash::default();
     for _ in 0..keys / LIST_KEYS as u64 {
         let found = snapshot.keys_from(&key(rng.u64(..keys)), ChangeId::MAX);
         let ids: Vec<_> = found.take(LIST_KEYS).filter_map(|(_, entry)| Some(entry?.id)).collect();

@@ -60,9 +60,10 @@ impl Program {
     fn through(&self, member: &Member) -> Vec<String> {
         let Some(command) = &self.command else { return Vec::new() };
         let port = member.client.rsplit(':').next().unwrap_or_default();
-        let (data, flags) =
-            (member.data.display(), if self.has_own_flags() { "" } else { "\"$@\"" });
-        let (port, data) = (format!("PORT={port}"), format!("DATA_DIR={data}"));
+        let data = member.data.display();
+        let flags = if self.has_own_flags() { "" } else { "\"$@\"" };
+        let port = format!("PORT={port}");
+        let data = format!("DATA_DIR={data}");
         vec!["env".into(), port, data, "sh".into(), "-c".into(), format!("exec {command} {flags}")]
     }
 }

@@ -47,7 +47,8 @@ impl Ratio {
     /// For rounds of different times.
     pub fn of_independent(base: &[f64], head: &[f64]) -> Ratio {
         let logs = base.iter().flat_map(|base| head.iter().map(|head| log(*base, *head)));
-        let (one, other) = (base.len() as f64, head.len() as f64);
+        let one = base.len() as f64;
+        let other = head.len() as f64;
         Self::of(logs.collect(), one * other * (one + other + 1.0) / 12.0)
     }
 
@@ -59,7 +60,8 @@ impl Ratio {
         if outside < 0.0 {
             return Ratio { estimate, low: 0.0, high: f64::INFINITY };
         }
-        let (low, high) = (logs[outside as usize], logs[logs.len() - 1 - outside as usize]);
+        let low = logs[outside as usize];
+        let high = logs[logs.len() - 1 - outside as usize];
         Ratio { estimate, low: low.exp(), high: high.exp() }
     }
 

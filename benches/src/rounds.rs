@@ -80,7 +80,8 @@ pub fn judge(load: &str, base: &[Round], head: &[Round], is_paired: bool) -> Vec
             Verdict::Slower if is_tail && low <= 1.0 + tolerance => Verdict::TooNoisy,
             verdict => verdict,
         };
-        let (estimate, interval) = (format!("{estimate:.3}"), format!("{low:.3} to {high:.3}"));
+        let estimate = format!("{estimate:.3}");
+        let interval = format!("{low:.3} to {high:.3}");
         let cells =
             [load.into(), name.into(), base, head, estimate, interval, verdict.name().into()];
         Row { cells, verdict, is_tail }
@@ -109,7 +110,8 @@ pub fn page_name(load: &str, side: &str) -> String {
 pub fn page(rows: &[Row], has_plots: bool) -> String {
     let row = |Row { cells: [load, rest @ ..], verdict, .. }: &Row| {
         let link = format!("<a href=\"{}\">{load}</a>", page_name(load, "head"));
-        let (load, rest) = (if has_plots { &link } else { load }, rest.join("<td>"));
+        let load = if has_plots { &link } else { load };
+        let rest = rest.join("<td>");
         format!("<tr class=\"{verdict:?}\"><td>{load}<td>{rest}\n")
     };
     format!(

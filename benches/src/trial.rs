@@ -59,7 +59,8 @@ pub struct Flags {
 
 impl Flags {
     pub fn generator(&self) -> io::Result<Generator> {
-        let (repository, target) = (cargo::repository(), cargo::target_directory());
+        let repository = cargo::repository();
+        let target = cargo::target_directory();
         let build = || cargo::build(&repository, &target, "benchmark", "benchmark");
         self.benchmark.clone().map_or_else(build, Ok).map(Generator)
     }
@@ -147,7 +148,8 @@ impl Generator {
     fn run(&self, server: &Cluster, workload: &Workload, command: &[String]) -> io::Result<Report> {
         let arguments = [&server_flags(server), command, &["--output=json".into()]].concat();
         generate_any(&self.0, &arguments, time_max(workload)).map_err(|error| {
-            let (load, program) = (workload.name, &server.program().name);
+            let load = workload.name;
+            let program = &server.program().name;
             io::Error::new(error.kind(), format!("{load} of {program}: {error}"))
         })
     }
@@ -212,7 +214,8 @@ fn without_errors(report: Report) -> io::Result<Report> {
 fn generate_any(benchmark: &Path, arguments: &[String], timeout: Duration) -> io::Result<Report> {
     // Files need no reader while the program runs, unlike pipes.
     let directory = tempfile::tempdir()?;
-    let (output, errors) = (directory.path().join("output"), directory.path().join("errors"));
+    let output = directory.path().join("output");
+    let errors = directory.path().join("errors");
     let mut command = Command::new(benchmark);
     command
         .args(arguments)

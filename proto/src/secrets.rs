@@ -52,7 +52,8 @@ mod tests {
 
     #[test]
     fn debug_output_has_no_secrets() {
-        let (name, password) = ("alice".to_owned(), "secret".to_owned());
+        let name = "alice".to_owned();
+        let password = "secret".to_owned();
         let request = AuthenticateRequest { name: name.clone(), password: password.clone() };
         assert_eq!(format!("{request:?}"), r#"AuthenticateRequest { name: "alice", .. }"#);
         let user = AuthUserAddRequest { name, password, ..AuthUserAddRequest::default() };

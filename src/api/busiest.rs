@@ -52,7 +52,8 @@ impl Busiest {
 
     #[must_use]
     pub fn sampler(self: &Arc<Self>, shard: usize) -> Sampler {
-        let (left, open) = (Cell::new(0), RefCell::new(Open::new(1)));
+        let left = Cell::new(0);
+        let open = RefCell::new(Open::new(1));
         Sampler { busiest: Arc::clone(self), shard, left, open }
     }
 }

@@ -72,7 +72,8 @@ pub fn exceeds(quota_bytes: i64, bytes_in_use: u64, cost: u64) -> bool {
 
 /// The request that raises the NOSPACE alarm for `member`. `None` if that alarm is already raised.
 pub fn alarm_to_raise(view: &View, member: MemberId) -> Option<AlarmRequest> {
-    let (alarm, action) = (AlarmType::Nospace, AlarmAction::Activate.into());
+    let alarm = AlarmType::Nospace;
+    let action = AlarmAction::Activate.into();
     let is_raised = view.alarms(alarm).iter().any(|raised| raised.member_id == member.0);
     (!is_raised).then(|| AlarmRequest { action, member_id: member.0, alarm: alarm.into() })
 }

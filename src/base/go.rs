@@ -37,7 +37,8 @@ impl fmt::Display for GoDuration {
             1_000..1_000_000 => (nanoseconds / 1_000, nanoseconds % 1_000, 3, "µs"),
             1_000_000..1_000_000_000 => (nanoseconds / 1_000_000, nanoseconds % 1_000_000, 6, "ms"),
             _ => {
-                let (minutes, seconds) = (self.0.as_secs() / 60, self.0.as_secs() % 60);
+                let minutes = self.0.as_secs() / 60;
+                let seconds = self.0.as_secs() % 60;
                 if minutes >= 60 {
                     write!(f, "{}h", minutes / 60)?;
                 }

@@ -54,7 +54,8 @@ impl ManualCommand {
     fn write(&self, mut program: Command) -> io::Result<()> {
         match self {
             ManualCommand::Completion { shell } => {
-                let (own, mut script) = (program.get_name(), Vec::new());
+                let own = program.get_name();
+                let mut script = Vec::new();
                 let of_etcd = own.replace("urd", "etcd");
                 let name = if is_called(&of_etcd) { of_etcd } else { own.to_owned() };
                 clap_complete::generate(*shell, &mut program, name, &mut script);

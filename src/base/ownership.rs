@@ -14,10 +14,14 @@ pub fn explain(path: &Path, error: &(dyn Error + 'static)) -> String {
     if !is_denied(error) {
         return String::new();
     }
-    let (user, group) = (geteuid().as_raw(), getegid().as_raw());
+    let user = geteuid().as_raw();
+    let group = getegid().as_raw();
     let Some((file, metadata)) = culprit(path, user) else { return String::new() };
-    let (owner, owners, mode) = (metadata.uid(), metadata.gid(), metadata.mode() & 0o7777);
-    let (shown, parent) = (path.display(), file.parent().unwrap_or(&file));
+    let owner = metadata.uid();
+    let owners = metadata.gid();
+    let mode = metadata.mode() & 0o7777;
+    let shown = path.display();
+    let parent = file.parent().unwrap_or(&file);
     let is_own = |path| fs::metadata(path).is_ok_and(|found| found.uid() == user);
     let remedy = match path.try_exists() {
         _ if owner == user => "check its mode, and the rules of SELinux or AppArmor".to_owned(),

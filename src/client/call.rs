@@ -71,7 +71,8 @@ impl<T> Link<T> {
 
     /// Stores a new auth token for calls on this connection, and records the current time as the time of the login.
     pub fn set_token(&mut self, token: Option<Bytes>) {
-        (self.metadata.token, self.since) = (token, Instant::now());
+        self.metadata.token = token;
+        self.since = Instant::now();
     }
 
     /// Waits until the connection can take another gRPC call, and returns the client with which to make it.
@@ -98,7 +99,8 @@ impl<T> Link<T> {
         metadata: &Metadata,
         request: Raw,
     ) -> Result<Raw, Status> {
-        let (mut grpc, path) = (self.ready().await?, PathAndQuery::from_static(path));
+        let mut grpc = self.ready().await?;
+        let path = PathAndQuery::from_static(path);
         Ok(grpc.unary(metadata.request(request), path, ProstCodec::default()).await?.into_inner())
     }
 
@@ -109,7 +111,8 @@ impl<T> Link<T> {
         metadata: &Metadata,
         requests: impl Stream<Item = Q> + Send + 'static,
     ) -> Result<Streaming<A>, Status> {
-        let (mut grpc, path) = (self.ready().await?, PathAndQuery::from_static(path));
+        let mut grpc = self.ready().await?;
+        let path = PathAndQuery::from_static(path);
         Ok(grpc
             .streaming(metadata.request(requests), path, ProstCodec::default())
             .await?

@@ -189,7 +189,8 @@ impl<P: Policy> Failover<P> {
         is_read: bool,
         request: Raw,
     ) -> Result<Raw, Failed<P>> {
-        let (mut logins, mut breaks) = (0, 0);
+        let mut logins = 0;
+        let mut breaks = 0;
         loop {
             let link = self.link(timeout).await.map_err(Failed::Ended)?;
             let called = timeout.limit(link.unary_raw(path, &link.metadata, request.clone())).await;
@@ -258,7 +259,8 @@ impl<P: Policy> Failover<P> {
         }
         let mut is_first_round = true;
         loop {
-            let (targets, first) = (self.policy.targets(), self.next.get());
+            let targets = self.policy.targets();
+            let first = self.next.get();
             let mut reasons = Vec::new();
             for at in (first..first + targets.len()).map(|nth| nth % targets.len()) {
                 // Advance before dialing: if the call ends during this attempt, the next call begins with the next endpoint.

@@ -116,7 +116,8 @@ impl ServerPolicy {
             source.endpoints.iter().map(|url| Target::new(url, config.as_ref()).map(Arc::new));
         let targets = targets.collect::<Result<_, _>>()?;
         let login = source.login.as_ref().map(|Login { user, password }| {
-            let (name, password) = (user.clone(), read_password(password)?);
+            let name = user.clone();
+            let password = read_password(password)?;
             Ok::<_, StartError>(pb::AuthenticateRequest { name, password })
         });
         Ok(ServerPolicy {

@@ -164,7 +164,8 @@ fn warn_of_bound(
     bound: impl Display,
     warnings: &mut Vec<String>,
 ) {
-    let (value, from) = (settings.text(name), settings.origin(name).suffix());
+    let value = settings.text(name);
+    let from = settings.origin(name).suffix();
     warnings.push(format!("--{name}={value}{from} is {side} of {bound}, which is used instead"));
 }
 
@@ -197,7 +198,8 @@ fn auth(settings: &Settings, warnings: &mut Vec<String>) -> Result<auth::Options
     let cost = settings.read("bcrypt-cost", values::unsigned)?;
     let bcrypt_cost = u32::try_from(cost).ok().filter(|cost| auth::BCRYPT_COSTS.contains(cost));
     if bcrypt_cost.is_none() {
-        let (from, default) = (settings.origin("bcrypt-cost").suffix(), auth::BCRYPT_COST_DEFAULT);
+        let from = settings.origin("bcrypt-cost").suffix();
+        let default = auth::BCRYPT_COST_DEFAULT;
         warnings.push(format!(
             "--bcrypt-cost={cost}{from} is not between 4 and 31, so {default} is used instead"
         ));

@@ -79,7 +79,8 @@ pub(super) fn build(
         );
     }
     if given(SRV) {
-        let (name, service) = (text(settings, SRV), text(settings, SRV_NAME));
+        let name = text(settings, SRV);
+        let service = text(settings, SRV_NAME);
         return Ok(Some(Discovery::Dns(Domain { name, service })));
     }
     if given(TOKEN) {
@@ -147,7 +148,8 @@ fn registry(settings: &Settings, endpoints: &[String]) -> Result<Registry, Failu
 
 /// Reads the login for the discovery cluster. As in etcd, `--discovery-user` may contain the password after a colon.
 fn login(settings: &Settings) -> Result<Option<Login>, Failure> {
-    let (user, password) = (settings.text(USER), settings.text(PASSWORD));
+    let user = settings.text(USER);
+    let password = settings.text(PASSWORD);
     let (user, password) = match password {
         "" => user.split_once(':').unwrap_or((user, "")),
         password => (user, password),

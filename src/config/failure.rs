@@ -98,7 +98,8 @@ fn without_flag(after: Option<&str>, word: &str) -> String {
             String::new()
         };
     };
-    let (name, value) = (flag.name, flag.kind.check(word).unwrap_or_else(|_| "false".to_owned()));
+    let name = flag.name;
+    let value = flag.kind.check(word).unwrap_or_else(|_| "false".to_owned());
     format!("; a boolean takes its value after an equals sign: --{name}={value}")
 }
 

@@ -51,7 +51,8 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<&'static str, bool>, String> 
         let Some((name, value)) = part.split_once('=') else {
             return Err(format!("missing bool value for {part}; write {part}=true"));
         };
-        let (name, value) = (name.trim(), value.trim());
+        let name = name.trim();
+        let value = value.trim();
         let Some((known, ..)) = GATES.iter().find(|(known, ..)| *known == name) else {
             let known: Vec<&str> = GATES.iter().map(|(known, ..)| *known).collect();
             return Err(format!(

@@ -118,7 +118,8 @@ impl Settings {
     pub(super) fn apply_renames(&mut self, warnings: &mut Vec<String>) -> Result<(), Failure> {
         for flag in FLAGS {
             let Some(setting) = self.values.get(flag.name).cloned() else { continue };
-            let (name, from) = (flag.name, setting.origin.suffix());
+            let name = flag.name;
+            let from = setting.origin.suffix();
             let is_replaced = match flag.support {
                 Support::Renamed { to } => self.is_set(to),
                 Support::Gate { gate } => self.has_gate(gate),

@@ -157,7 +157,8 @@ pub(super) fn of_client(
     settings: &Settings,
     [cert, key, ca]: [&'static str; 3],
 ) -> Result<tls::Settings, Failure> {
-    let (client_cert_file, client_key_file) = (settings.path(cert), settings.path(key));
+    let client_cert_file = settings.path(cert);
+    let client_key_file = settings.path(key);
     if client_cert_file.is_some() != client_key_file.is_some() {
         let reason = format!("--{cert} and --{key} must both be present or both absent");
         return Err(Failure::Invalid(reason));

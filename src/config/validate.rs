@@ -173,7 +173,8 @@ impl Config {
                 "an arbiter serves no clients: remove --arbiter or --learner-serves-clients",
             );
         }
-        let (bytes, bytes_max) = (self.max_request_bytes, limits::REQUEST_BYTES_MAX);
+        let bytes = self.max_request_bytes;
+        let bytes_max = limits::REQUEST_BYTES_MAX;
         if bytes == 0 || bytes > bytes_max {
             return invalid(format!(
                 "--max-request-bytes must be 1 to {bytes_max} (set to {bytes}): a request must fit \
@@ -210,7 +211,8 @@ fn overlap(one: &ListenAddress, other: &ListenAddress) -> bool {
     let (ListenAddress::Tcp(one), ListenAddress::Tcp(other)) = (one, other) else {
         return one == other;
     };
-    let (one_ip, other_ip) = (one.ip(), other.ip());
+    let one_ip = one.ip();
+    let other_ip = other.ip();
     let is_any = one_ip.is_unspecified() || other_ip.is_unspecified();
     let meets = one_ip == other_ip || is_any && one_ip.is_ipv4() == other_ip.is_ipv4();
     // Port 0 never conflicts, because the kernel chooses a free port.

@@ -139,7 +139,8 @@ impl Blob {
         let bytes = self.unverified(range.clone())?;
         if let Some(file) = &self.file {
             for page in pages(&range) {
-                let (word, bit) = (&file.verified[page / 64], 1 << (page % 64));
+                let word = &file.verified[page / 64];
+                let bit = 1 << (page % 64);
                 if (word.load(Relaxed) & bit == 0 || may_recheck()) && !file.is_trusted {
                     self.verify_page(page)?;
                     word.fetch_or(bit, Relaxed);
@@ -167,7 +168,8 @@ impl Blob {
 
     /// Verifies that the bytes between the checksums and the trailer are zeros.
     pub(crate) fn verify_padding(&self) -> Checked<()> {
-        let (all, begin) = (self.all(), self.body_bytes + 4 * self.body_bytes.div_ceil(PAGE_BYTES));
+        let all = self.all();
+        let begin = self.body_bytes + 4 * self.body_bytes.div_ceil(PAGE_BYTES);
         let padding = self.file().map_or(&[][..], |_| &all[begin..all.len() - TRAILER_BYTES]);
         let wrong = padding.iter().position(|byte| *byte != 0);
         wrong.map_or(Ok(()), |at| Err(self.damage(begin + at, "a byte that should be zero is not")))
@@ -218,7 +220,8 @@ impl Blob {
     /// Prefetches the file in blocks of `READ_AHEAD_BYTES`, ahead of a sequential reader that moves from offset `from` to `to`.
     #[inline]
     pub(crate) fn read_ahead(&self, from: usize, to: usize) {
-        let (before, window) = (from / READ_AHEAD_BYTES, to / READ_AHEAD_BYTES);
+        let before = from / READ_AHEAD_BYTES;
+        let window = to / READ_AHEAD_BYTES;
         if from == 0 || before != window {
             let first = if from == 0 { window } else { window + 1 };
             self.request(first * READ_AHEAD_BYTES..self.len().min((window + 2) * READ_AHEAD_BYTES));

@@ -65,8 +65,9 @@ impl Reader {
         if bytes != self.table_bytes {
             return Err(mismatch("the tables have another size"));
         }
-        let (compacted_before, mut sum, mut folded_key) =
-            (self.history.compacted_before, 0_u64, None);
+        let compacted_before = self.history.compacted_before;
+        let mut sum = 0_u64;
+        let mut folded_key = None;
         chains(&self.keys, |entry, _, older| {
             let previous = older.filter(|older| older.is_live).map(|older| older.id);
             if entry.id.revision >= compacted_before {
@@ -96,7 +97,8 @@ fn chains<'a>(
     index: &'a Index,
     mut accepts: impl FnMut(Entry<'a>, bool, Option<Entry<'a>>) -> bool,
 ) -> Checked<()> {
-    let (mut entries, mut is_newest) = (merged(index, &[]).peekable(), true);
+    let mut entries = merged(index, &[]).peekable();
+    let mut is_newest = true;
     while let Some(entry) = entries.next() {
         let older = entries.peek().copied().filter(|older| older.key == entry.key);
         let follows = entry.was_live == older.is_some_and(|older| older.is_live);
@@ -117,19 +119,25 @@ fn check_part(
     sum: &mut u64,
     kept_bytes: &mut u64,
 ) -> Checked<()> {
-    let (blob, records) = (&part.segment.blob, part.segment.records());
-    let (mut last, mut dead, mut dead_bytes) = (None, 0, 0);
+    let blob = &part.segment.blob;
+    let records = part.segment.records();
+    let mut last = None;
+    let mut dead = 0;
+    let mut dead_bytes = 0;
     for index in 0..records.len() {
         let (change, record) = records.read_next(index)?;
         if last.replace(change.id) >= Some(change.id) {
             return Err(blob.damage(records.range(index)?.start, "a record is out of order"));
         }
         if part.is_dead(index) {
-            (dead, dead_bytes) = (dead + 1, dead_bytes + (record.len() + SLOT_BYTES) as u64);
+            dead += 1;
+            dead_bytes = dead_bytes + (record.len() + SLOT_BYTES) as u64;
             continue;
         }
         *kept_bytes += cost(record.len(), change.key.len());
-        let (key, id, is_live) = (change.key, change.id, change.is_live);
+        let key = change.key;
+        let id = change.id;
+        let is_live = change.is_live;
         // Do not compare a deletion at the compacted revision with the index: only the history is certain to keep it.
         if is_live || id.revision + 1 != compacted_before {
             let entry = Entry { key, id, is_live, was_live: false, payload: change.head };

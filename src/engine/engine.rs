@@ -75,7 +75,8 @@ impl Engine {
     pub fn place(&self, key: &[u8]) -> (InsertionPoint, Option<Entry<'_>>) {
         let (entry, position) = self.data.keys.find(key, ChangeId::MAX);
         let entry = entry.filter(|entry| entry.is_live);
-        let (previous, after) = (entry.map(|entry| entry.id), self.data.history.last());
+        let previous = entry.map(|entry| entry.id);
+        let after = self.data.history.last();
         (InsertionPoint { position, previous, after }, entry)
     }
 
@@ -120,7 +121,8 @@ impl Engine {
     /// Removes all versioned keys with their history, and forgets all compactions.
     pub fn clear_keys(&mut self) {
         self.plan.abandon(&self.data);
-        (self.data.keys, self.data.history) = (Index::default(), History::default());
+        self.data.keys = Index::default();
+        self.data.history = History::default();
         self.key_merges = Merges::default();
         self.count_files();
     }
@@ -176,7 +178,8 @@ impl Engine {
         value: Option<&[u8]>,
     ) {
         let Reader { tables, table_bytes, .. } = &mut self.data;
-        let (was_live, is_live) = (before.is_some(), value.is_some());
+        let was_live = before.is_some();
+        let is_live = value.is_some();
         let bytes = |length: usize| (key.len() + length) as u64 + RECORD_BYTES;
         let payload = value.unwrap_or_default();
         *table_bytes =
@@ -217,9 +220,12 @@ impl Engine {
     }
 
     pub fn statistics(&self) -> Statistics {
-        let (plan, data) = (&self.plan, &self.data);
-        let (unwritten_bytes, leaving_bytes) = (plan.unwritten_bytes, plan.leaving_bytes);
-        let (bytes_in_use, obsolete_bytes) = (data.bytes_in_use(), plan.obsolete_bytes());
+        let plan = &self.plan;
+        let data = &self.data;
+        let unwritten_bytes = plan.unwritten_bytes;
+        let leaving_bytes = plan.leaving_bytes;
+        let bytes_in_use = data.bytes_in_use();
+        let obsolete_bytes = plan.obsolete_bytes();
         Statistics {
             bytes: data
                 .stored_bytes()

@@ -48,7 +48,8 @@ impl Manifest {
             Some(Listed { role, id: blob.file()?, marks: marks.clone() })
         });
         let History { compacted_before, kept_bytes, .. } = data.history;
-        let (files, table_bytes) = (files.collect(), data.table_bytes);
+        let files = files.collect();
+        let table_bytes = data.table_bytes;
         Self { files, number: 1, compacted_before, kept_bytes, table_bytes }
     }
 
@@ -68,7 +69,8 @@ impl Manifest {
         let none = Arc::default();
         for Listed { role, id, marks } in &self.files {
             let Marks { bits, bytes, .. } = &**marks.as_ref().unwrap_or(&none);
-            let (fingerprint, words) = (id.fingerprint.into(), bits.len() as u64);
+            let fingerprint = id.fingerprint.into();
+            let words = bits.len() as u64;
             put_numbers(
                 &mut body,
                 &[*role as u64, id.number, id.bytes, fingerprint, *bytes, words],
@@ -103,7 +105,9 @@ impl Manifest {
         blobs: Vec<Blob>,
         mut on_damage: impl FnMut(Box<Damage>) -> Checked<()>,
     ) -> Checked<Reader> {
-        let (mut parts, mut keys, mut tables) = (Vec::<Part>::new(), Vec::new(), Vec::new());
+        let mut parts = Vec::<Part>::new();
+        let mut keys = Vec::new();
+        let mut tables = Vec::new();
         for (listed, blob) in self.files.iter().zip(blobs) {
             let runs = if listed.role == Role::Keys { &mut keys } else { &mut tables };
             let added = if blob.file() != Some(listed.id) {
@@ -128,7 +132,8 @@ impl Manifest {
 
 fn part(listed: &Listed, blob: Blob, before: Option<&Part>) -> Checked<Part> {
     let mut part = Part::new(Segment::open(blob)?);
-    let (segment, records) = (&part.segment, part.segment.records().len());
+    let segment = &part.segment;
+    let records = part.segment.records().len();
     let fits = |marks: &Arc<Marks>| {
         marks.bits.len() == records.div_ceil(64)
             && marks.count < records as u64

@@ -62,7 +62,8 @@ impl Map {
     /// Whether the page at `offset` is in the page cache. True if the kernel does not say.
     #[allow(unsafe_code)]
     pub(crate) fn is_cached(&self, offset: usize) -> bool {
-        let (page, mut state) = (&self.bytes()[offset..][..1], 1_u8);
+        let page = &self.bytes()[offset..][..1];
+        let mut state = 1_u8;
         // SAFETY: `page` is mapped. `mincore` is asked about one page, so it writes one byte, to `state`. It fails if the address
         // is not page-aligned.
         unsafe { libc::mincore(page.as_ptr().cast_mut().cast(), 1, &raw mut state) };

@@ -14,7 +14,8 @@ pub(crate) struct Input<'a>(pub(crate) &'a [u8]);
 impl<'a> Input<'a> {
     #[inline(always)]
     pub(crate) fn varint(&mut self) -> Option<u64> {
-        let (mut number, mut shift) = (0, 0);
+        let mut number = 0;
+        let mut shift = 0;
         loop {
             let byte = *self.0.split_off_first()?;
             number |= u64::from(byte & 0x7f) << shift;

@@ -63,7 +63,8 @@ pub(crate) struct Output {
 
 impl Output {
     pub(crate) fn new(role: Role, number: u64, source: Source, estimate: u64) -> Self {
-        let (body, sealer) = (Vec::new(), Sealer::default());
+        let body = Vec::new();
+        let sealer = Sealer::default();
         Self { role, number, source, estimate, body, sealer, is_complete: false }
     }
 
@@ -88,7 +89,8 @@ impl Output {
             Source::Merge(merge) => merge.step(bytes, &mut self.body)?,
             Source::Rewrite(rewrite) => rewrite.step(bytes, &mut self.body)?,
             Source::Copy(shared, offset) => {
-                let (blob, begin) = (shared.blob(), *offset);
+                let blob = shared.blob();
+                let begin = *offset;
                 *offset = blob.len().min(begin + bytes);
                 blob.read_ahead(begin, *offset);
                 self.body.extend_from_slice(blob.verified(begin..*offset)?);

@@ -109,7 +109,8 @@ impl Plan {
             "invariant: runs in memory are left to the writer and to checkpoints"
         );
         self.jobs += 1;
-        let (number, is_canceled) = (self.jobs, Arc::<AtomicBool>::default());
+        let number = self.jobs;
+        let is_canceled = Arc::<AtomicBool>::default();
         let job = Job { kind, number, work, is_canceled: Arc::clone(&is_canceled) };
         self.running.push(Running { number, kind, runs, role, is_canceled, is_stale: false });
         job

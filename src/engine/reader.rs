@@ -103,7 +103,8 @@ impl Reader {
 
     /// All uncompacted versions of the keys from `from` on, sorted by key, each key's newest first. May miss unpublished ones.
     pub fn versions(&self, from: &[u8]) -> impl Iterator<Item = Entry<'_>> {
-        let (compacted_before, mut folded_key) = (self.history.compacted_before, None);
+        let compacted_before = self.history.compacted_before;
+        let mut folded_key = None;
         merged(&self.keys, from).filter(move |entry| {
             entry.id.revision >= compacted_before
                 || folded_key.replace(entry.key) != Some(entry.key) && entry.is_live

@@ -38,7 +38,8 @@ impl Salvage {
                 Damage::at(&disk.path(CHECKPOINT_FILE), 0, "the file is missing or empty").into()
             );
         };
-        let (mut lost, mut kept) = (None, Vec::new());
+        let mut lost = None;
+        let mut kept = Vec::new();
         for (file, blob) in std::mem::take(&mut manifest.files).into_iter().zip(blobs) {
             match blob {
                 _ if file.role == Role::Keys => {}
@@ -98,7 +99,8 @@ impl Salvage {
         mut engine: Engine,
     ) -> Result<Engine, Failure> {
         for part in self.data.history.parts() {
-            let (part, replacements) = (part.clone(), Arc::clone(&replacements));
+            let part = part.clone();
+            let replacements = Arc::clone(&replacements);
             let copy = move || copy_part(&part, &replacements, &mut engine).map(|()| engine);
             engine = disk.compute(copy).await?;
             engine.relieve(disk).await?;
@@ -141,7 +143,8 @@ fn copy_part(part: &Part, replacements: &Replacements, engine: &mut Engine) -> C
 /// Whether a peer's record `other` is a copy of the damaged history record `index`. `other` was fetched by the local record's
 /// change id, so it can be a different record if that id is damaged too.
 fn is_same(part: &Part, index: usize, other: &[u8]) -> bool {
-    let (blob, records): (&Blob, _) = (&part.segment.blob, part.segment.records());
+    let blob: &Blob = &part.segment.blob;
+    let records = part.segment.records();
     let is_id_sound = part.segment.places_of_id(index).all(|it| blob.verified(it).is_ok());
     let own = records.range(index).and_then(|range| blob.unverified(range)).unwrap_or_default();
     // A record is a 4-byte checksum and its contents. If the change id may be damaged, one of the two must match the peer's copy.

@@ -49,7 +49,8 @@ impl Reader {
     /// Plans the files for all segments and runs that are only in memory. `number` allocates a file number.
     pub(crate) fn flush(&self, mut number: impl FnMut() -> u64) -> Vec<Output> {
         let parts: Vec<Part> = self.history.parts().skip(self.history.files()).cloned().collect();
-        let (mut outputs, mut rest) = (Vec::new(), &parts[..]);
+        let mut outputs = Vec::new();
+        let mut rest = &parts[..];
         while let Some(parts) = rest.split_off(..Rewrite::fitting(rest)).filter(|it| !it.is_empty())
         {
             outputs.push(Output::of_parts(number(), parts));
@@ -174,8 +175,10 @@ impl Engine {
         let plan = &mut self.plan;
         let outputs = self.data.flush(|| plan.file_number());
         plan.leaving_bytes = std::mem::take(&mut plan.unwritten_bytes);
-        (plan.deleting, plan.is_compaction_next) = (plan.obsolete.len(), true);
-        let (mut manifest, obsolete) = (Manifest::of(&self.data), plan.obsolete.clone());
+        plan.deleting = plan.obsolete.len();
+        plan.is_compaction_next = true;
+        let mut manifest = Manifest::of(&self.data);
+        let obsolete = plan.obsolete.clone();
         manifest.number = plan.checkpoint + 1;
         let name = plan.manifest.unwrap_or(CHECKPOINT_FILE);
         plan.begin(Kind::Checkpoint, Work::Checkpoint { outputs, manifest, name, obsolete })
@@ -279,7 +282,9 @@ impl Engine {
     }
 
     fn install(&mut self, output: &Output, blob: Blob) -> Checked<()> {
-        let (data, plan, role) = (&mut self.data, &mut self.plan, output.role);
+        let data = &mut self.data;
+        let plan = &mut self.plan;
+        let role = output.role;
         if data.expects_scattered_reads() {
             blob.expect_scattered_reads(true);
         }

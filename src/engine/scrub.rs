@@ -43,7 +43,8 @@ pub fn verify_file(
     let damage = |offset: usize, what: &str| Damage::at(file, offset, what);
     let body_bytes = crate::blob::body_bytes(last);
     let body_bytes = body_bytes.ok_or_else(|| damage(0, "it does not end with a valid trailer"))?;
-    let (mut sealer, mut rest) = (Sealer::default(), Vec::new());
+    let mut sealer = Sealer::default();
+    let mut rest = Vec::new();
     let whole = body_bytes / PAGE_BYTES * PAGE_BYTES;
     loop {
         let offset = sealer.offset as usize;

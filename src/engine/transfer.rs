@@ -62,8 +62,9 @@ impl Export {
         }
         outputs.sort_by_key(|output| output.role);
         let total = outputs.iter().map(|output| output.estimate + PAGE_BYTES as u64).sum();
-        let (outputs, ready, data_bytes) =
-            (outputs.into(), Default::default(), CHUNK_BYTES - PAGE_BYTES);
+        let outputs = outputs.into();
+        let ready = Default::default();
+        let data_bytes = CHUNK_BYTES - PAGE_BYTES;
         Self { outputs, manifest, files: 0, ready, is_ended: false, data_bytes, sent: 0, total }
     }
 

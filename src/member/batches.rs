@@ -111,8 +111,10 @@ impl<W, R> Batches<W, R> {
 
     /// Registers a membership change, which is never batched, and returns the request to send.
     pub fn change_members(&mut self, now: Instant, change: Bytes, waiter: W) -> ShardRequest {
-        let (bytes, waiters) = (change.len(), vec![Some(waiter)]);
-        (self.writes, self.bytes) = (self.writes + 1, self.bytes + bytes);
+        let bytes = change.len();
+        let waiters = vec![Some(waiter)];
+        self.writes += 1;
+        self.bytes += bytes;
         ShardRequest::ChangeMembers {
             key: self.sent.insert(Sent { at: now, bytes, waiters }),
             change,
@@ -140,7 +142,8 @@ impl<W, R> Batches<W, R> {
     /// Removes the sent batch `key` once its outcome has arrived. Returns each write's waiter, or `None` if it has timed out.
     pub fn settle_writes(&mut self, key: Key) -> Vec<Option<W>> {
         let Sent { bytes, waiters, .. } = self.sent.remove(key);
-        (self.writes, self.bytes) = (self.writes - waiters.len(), self.bytes - bytes);
+        self.writes -= waiters.len();
+        self.bytes -= bytes;
         assert!(
             !self.sent.is_empty() || !self.open.is_empty() || (self.writes, self.bytes) == (0, 0),
             "invariant: without batches a shard counts no writes and no bytes"

@@ -103,7 +103,8 @@ mod tests {
     fn message(kind: MessageType, to: u64, commit: u64, entries: usize) -> Message {
         let mut message = Message::default();
         message.set_msg_type(kind);
-        (message.to, message.commit) = (to, commit);
+        message.to = to;
+        message.commit = commit;
         message.set_entries(vec![raft::eraftpb::Entry::default(); entries].into());
         message
     }
@@ -114,7 +115,8 @@ mod tests {
 
     #[test]
     fn a_notice_waits_and_is_replaced_by_entries() {
-        let (mut notices, now) = (CommitNotices::default(), Instant::now());
+        let mut notices = CommitNotices::default();
+        let now = Instant::now();
         let append = |to, commit, entries| message(MessageType::MsgAppend, to, commit, entries);
         assert_eq!(notices.hold_back(vec![append(2, 5, 0), append(3, 5, 0)], now), []);
         assert_eq!(sent(&notices.hold_back(vec![append(2, 5, 1)], now)), [(2, 5)]);
@@ -146,7 +148,8 @@ mod tests {
 
     #[test]
     fn a_notice_leaves_at_once_if_somebody_waits_for_it() {
-        let (mut notices, now) = (CommitNotices::default(), Instant::now());
+        let mut notices = CommitNotices::default();
+        let now = Instant::now();
         let append = |commit| message(MessageType::MsgAppend, 2, commit, 0);
         notices.record_forwarded(Index(7));
         assert_eq!(sent(&notices.hold_back(vec![append(6)], now)), [(2, 6)], "7 is still to come");

@@ -135,7 +135,8 @@ impl Leases {
         match (driver.node().leads(), lessor.leads()) {
             (true, true) => changes.iter().for_each(|change| lessor.apply_change(now, *change)),
             (true, false) => {
-                let (term, view) = (driver.node().term(), driver.published());
+                let term = driver.node().term();
+                let view = driver.published();
                 // Do not start the lessor while this cluster mirrors an etcd cluster: etcd decides when the leases expire.
                 let decides = view.mirror().is_none();
                 if decides && lessor.promote(now, term, view) {

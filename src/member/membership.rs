@@ -126,7 +126,8 @@ impl Membership {
             return self.refuse_hopeless_changes(world, settings, driver);
         }
         if !driver.node().leads() {
-            let (term, now) = (driver.node().term(), world.now());
+            let term = driver.node().term();
+            let now = world.now();
             let may_be_sent = |change: &mut Change| change.may_be_sent(term, now);
             while let Some(change) = self.wanted.pop_front_if(may_be_sent) {
                 self.forward(world, driver, change);
@@ -237,7 +238,8 @@ impl Membership {
             self.upgrade = Upgrade::new(settings.upgrade_after);
             return;
         }
-        let (own, understands) = (settings.member, settings.understands);
+        let own = settings.member;
+        let understands = settings.understands;
         let highest = |member: MemberId| match member == own {
             true => Some(understands),
             false => world.connection(member)?.understands,

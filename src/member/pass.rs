@@ -39,7 +39,8 @@ impl<W: World> Member<W> {
     /// # Errors
     /// Any error is fatal: the caller must stop the member.
     pub fn pass(&mut self) -> Result<Next, Failure> {
-        let (mut next, mut applied) = (Next::default(), Applied::default());
+        let mut next = Next::default();
+        let mut applied = Applied::default();
         if self.snapshots.is_installing() {
             // Skip the pass during the installation of a snapshot: a stepped message could make raft refuse that snapshot.
             return Ok(next);

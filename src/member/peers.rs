@@ -82,7 +82,8 @@ impl Peers {
                 let has_requests = message.entries.iter().any(|entry| !entry.context.is_empty());
                 let lacks_memory = has_requests && upkeep.is_memory_full(driver);
                 if has_space && !is_pass_full && !driver.is_apply_lagging() && !lacks_memory {
-                    (self.appended_entries, self.appended_bytes) = (entries, bytes);
+                    self.appended_entries = entries;
+                    self.appended_bytes = bytes;
                     return Some(event);
                 }
             }

@@ -89,7 +89,8 @@ impl Prefetch {
         settings: &Settings,
         driver: &MemberDriver<impl Disk>,
     ) -> bool {
-        let (is_on, mut needs_none) = (self.is_on, false);
+        let is_on = self.is_on;
+        let mut needs_none = false;
         self.forget_gone_entries(driver);
         while (is_on || limits::is_log_shard_dedicated(settings.shards))
             && self.entries.begun.len() < ENTRIES_MAX
@@ -210,9 +211,11 @@ fn prepare(world: &impl World, settings: &Settings, view: &View, entry: &Entry) 
     if entry.data.len() < settings.bounds.prepared_bytes {
         return 0;
     }
-    let (view, entry) = (view.clone(), entry.clone());
+    let view = view.clone();
+    let entry = entry.clone();
     world.prefetch(move || {
-        let (index, term) = (Index(entry.index), Term(entry.term));
+        let index = Index(entry.index);
+        let term = Term(entry.term);
         let prepared = decode_batch(entry).ok().map(|batch| Prepared {
             look_ups: view.look_up(&batch, 0..batch.len(), Residence::Memory),
             batch: Arc::new(batch),
@@ -224,7 +227,8 @@ fn prepare(world: &impl World, settings: &Settings, view: &View, entry: &Entry) 
 
 /// Starts jobs on other threads that prefetch the store's pages for applying `entry`. Returns the number of jobs.
 fn read_pages(world: &impl World, view: &View, entry: &Entry) -> usize {
-    let (index, term) = (Index(entry.index), Term(entry.term));
+    let index = Index(entry.index);
+    let term = Term(entry.term);
     let batch = Arc::new(decode_batch(entry.clone()).unwrap_or_default());
     let is_put = |command: &&Command| matches!(command, Command::Put(_));
     let puts = batch.commands().iter().filter(is_put).count();
@@ -232,7 +236,8 @@ fn read_pages(world: &impl World, view: &View, entry: &Entry) -> usize {
     let part_len = batch.len().div_ceil(threads.max(1)).max(1);
     world.measure(Measurement::EntryPrefetched);
     for first in (0..batch.len()).step_by(part_len) {
-        let (view, batch) = (view.clone(), Arc::clone(&batch));
+        let view = view.clone();
+        let batch = Arc::clone(&batch);
         let part = first..batch.len().min(first + part_len);
         let prepared = move || Some(read_part(&view, batch, part));
         world.prefetch(move || Prefetched::Entry { index, term, prepared: prepared() });
@@ -246,7 +251,9 @@ mod tests {
 
     #[test]
     fn entries_wait_in_order_until_all_their_parts_are_done() {
-        let (mut entries, term, next) = (Entries::default(), Term(1), Term(2));
+        let mut entries = Entries::default();
+        let term = Term(1);
+        let next = Term(2);
         assert_eq!((entries.next(Index(7)), entries.first_unready()), (Index(8), None));
         for (index, parts) in [(8, 2), (9, 1), (10, 1)] {
             entries.begun.push_back(Begun { index: Index(index), term, parts });

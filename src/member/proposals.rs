@@ -256,7 +256,8 @@ mod tests {
 
     #[test]
     fn batches_are_joined_up_to_the_bounds_of_an_entry() {
-        let (mut proposals, now) = (Proposals::default(), Instant::now());
+        let mut proposals = Proposals::default();
+        let now = Instant::now();
         (1..=4).for_each(|key| proposals.push(now, Owner::Shard { shard: 0, key }, batch(key)));
         let bounds = Bounds { entry_requests: 6, ..Bounds::default() };
         let first = proposals.join(bounds).unwrap();
@@ -270,7 +271,8 @@ mod tests {
 
     #[test]
     fn what_the_lessor_proposed_is_taken_back() {
-        let (mut proposals, now) = (Proposals::default(), Instant::now());
+        let mut proposals = Proposals::default();
+        let now = Instant::now();
         proposals.push(now, Owner::Shard { shard: 0, key: 1 }, batch(1));
         proposals.push(now, Owner::Lessor(Term(3)), batch(1));
         assert_eq!(owners(&proposals.take_lessors()), [99]);

@@ -86,7 +86,8 @@ impl QuotaWatch {
         settings: &Settings,
         driver: &MemberDriver<impl Disk>,
     ) -> Option<BatchBuilder> {
-        let (quota, in_use) = (settings.quota, driver.statistics().bytes_in_use);
+        let quota = settings.quota;
+        let in_use = driver.statistics().bytes_in_use;
         if let Some(is_nearly_used) = self.update_usage(quota, in_use) {
             world.measure(Measurement::QuotaNearlyUsed(is_nearly_used));
             if is_nearly_used {
@@ -114,7 +115,8 @@ impl QuotaWatch {
         let mut batch = BatchBuilder::default();
         for member in due {
             tracing::info!(%member, quota = quota.bytes, in_use, "there is space again: disarming the NOSPACE alarm");
-            let (action, alarm) = (AlarmAction::Deactivate.into(), AlarmType::Nospace.into());
+            let action = AlarmAction::Deactivate.into();
+            let alarm = AlarmType::Nospace.into();
             batch.append_command(&Command::Alarm(AlarmRequest {
                 action,
                 member_id: member.0,
@@ -173,7 +175,8 @@ mod tests {
 
     #[test]
     fn one_request_to_disarm_is_under_way_at_a_time() {
-        let (mut watch, now) = (QuotaWatch::default(), Instant::now());
+        let mut watch = QuotaWatch::default();
+        let now = Instant::now();
         assert!(!watch.may_disarm(now), "an alarm from before the start stays for a while");
         assert!(watch.may_disarm(now + FOUND_ALARM));
         watch.was_full = true;

@@ -119,7 +119,8 @@ impl<D: Disk> Upkeep<D> {
         driver: &mut MemberDriver<D>,
         done: Done,
     ) -> Result<(), Failure> {
-        let (now, kind) = (world.now(), done.kind());
+        let now = world.now();
+        let kind = done.kind();
         match driver.finish_job(done) {
             Ok(_) if kind == Kind::Checkpoint => {
                 world.measure(Measurement::Checkpoint(self.checkpoints.elapsed(now)));
@@ -129,8 +130,8 @@ impl<D: Disk> Upkeep<D> {
                 let (first, last) = self.compaction.expect("invariant: the compaction was begun");
                 let is_done = driver.store().pending_compaction().is_none();
                 self.compaction.take_if(|_| is_done);
-                let (took, ended) =
-                    (now.duration_since(last), is_done.then(|| now.duration_since(first)));
+                let took = now.duration_since(last);
+                let ended = is_done.then(|| now.duration_since(first));
                 world.measure(Measurement::Compaction { took, changes: finished.removed, ended });
             }
             Ok(_) | Err(storage::Failure::Canceled) => {}

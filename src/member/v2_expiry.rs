@@ -56,7 +56,8 @@ impl V2Expiry {
         }
         self.under_way = true;
         self.propose_from = None;
-        let (nodes_max, history) = (limits::V2_NODES_PER_EXPIRY, self.history);
+        let nodes_max = limits::V2_NODES_PER_EXPIRY;
+        let history = self.history;
         let mut batch = BatchBuilder::default();
         batch.append_command(&Command::V2Expiry(Expiry { cutoff: unix, nodes_max, history }));
         Some(batch)
@@ -93,7 +94,8 @@ mod tests {
 
     impl Bench {
         fn new() -> Self {
-            let (store, expiry) = (Store::new(), V2Expiry::new(10));
+            let store = Store::new();
+            let expiry = V2Expiry::new(10);
             Self { store, expiry, start: Instant::now() }
         }
 

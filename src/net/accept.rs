@@ -48,9 +48,11 @@ pub fn accept_all<S: Service>(
     connections: &Rc<Connections>,
 ) -> Vec<runtime::Task<()>> {
     let accepting = listeners.into_iter().map(|(bound, options)| {
-        let (service, connections) = (Rc::clone(service), Rc::clone(connections));
+        let service = Rc::clone(service);
+        let connections = Rc::clone(connections);
         runtime::spawn_local(accept(bound.listen(), options.scope, move |accepted| {
-            let (service, connections) = (Rc::clone(&service), Rc::clone(&connections));
+            let service = Rc::clone(&service);
+            let connections = Rc::clone(&connections);
             let stream = accepted.bind_to_executor();
             runtime::spawn_local(serve(stream, options.clone(), service, connections)).detach();
         }))

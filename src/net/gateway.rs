@@ -137,7 +137,8 @@ impl Pieces for Timed {
 
 /// Counts a call in the statistics and in the memory budget, like a gRPC call.
 fn count(mut call: Call, connections: &Rc<Connections>) -> Call {
-    let (method, bytes) = (call.method, call.message.len());
+    let method = call.method;
+    let bytes = call.message.len();
     let start = connections.statistics().call_started(method, ClientVersion::default(), bytes);
     let mut held = Held::until_the_end(Arc::clone(&connections.options().memory));
     held.set(2 * bytes);

@@ -134,7 +134,8 @@ impl Hello {
         let purpose = Purpose::try_from(body.get_i32_le())
             .map_err(|_| Malformed::Body("a hello with an unknown purpose"))?;
         let cluster = ClusterId(body.get_u64_le());
-        let (from, to) = (MemberId(body.get_u64_le()), MemberId(body.get_u64_le()));
+        let from = MemberId(body.get_u64_le());
+        let to = MemberId(body.get_u64_le());
         Ok(Self { understood, cluster, from, to, purpose })
     }
 }
@@ -266,7 +267,8 @@ impl Deframer {
     pub(super) fn next(&mut self, max: usize) -> Result<Option<(Kind, Bytes)>, Malformed> {
         loop {
             let Some(mut head) = self.received.get(..HEAD_BYTES) else { return Ok(None) };
-            let (length, kind) = (head.get_u32_le() as usize, head.get_u8());
+            let length = head.get_u32_le() as usize;
+            let kind = head.get_u8();
             let highest = [head.get_u8(), head.get_u8()];
             head.advance(1);
             let crc = head.get_u32_le();

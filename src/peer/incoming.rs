@@ -150,7 +150,8 @@ impl Shared {
         }
         let is_member = hello.from != MemberId(0);
         if is_member && ![hello.cluster, ClusterId(0)].contains(&self.options.cluster) {
-            let (own, other) = (self.options.cluster, hello.cluster);
+            let own = self.options.cluster;
+            let other = hello.cluster;
             let text = format!("this is a member of cluster {own}, not of {other}");
             return Err((RefusalReason::Cluster, text));
         }

@@ -93,7 +93,8 @@ impl Remote {
     pub(super) fn start(self: &Rc<Self>, shared: &Rc<Shared>) {
         let all = [Purpose::Control, Purpose::Bulk, Purpose::Request].into_iter();
         for purpose in all.filter(|it| *it == Purpose::Request || !shared.options.is_absent) {
-            let (peer, shared) = (Rc::clone(self), Rc::clone(shared));
+            let peer = Rc::clone(self);
+            let shared = Rc::clone(shared);
             runtime::spawn_local(async move { peer.stay_connected(&shared, purpose).await })
                 .detach();
         }
@@ -170,7 +171,8 @@ impl Remote {
         let address = addresses.get(attempt % addresses.len().max(1));
         let address =
             address.ok_or_else(|| Ended::Broken("the member has no address".to_owned()))?;
-        let (hello, time) = (shared.hello(self.id, purpose), limits::PEER_HANDSHAKE_TIMEOUT);
+        let hello = shared.hello(self.id, purpose);
+        let time = limits::PEER_HANDSHAKE_TIMEOUT;
         let identity = shared.options.identity.as_deref();
         let (reader, writer, Greeting { card, verdict }) =
             greet(address, identity, hello, &|| shared.card(), time).await?;

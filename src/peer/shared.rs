@@ -187,7 +187,8 @@ impl Shared {
     /// Checks that the versions of `peer` (`other`) reach the cluster version and overlap with this member's. The error is a text
     /// that both sides log. `peer` is 0 if it is not a member.
     pub(super) fn check_versions(&self, peer: MemberId, other: Range) -> Result<(), String> {
-        let (own, required) = (self.options.understood, self.required.get());
+        let own = self.options.understood;
+        let required = self.required.get();
         if other.highest >= required && own.common(other).is_some() {
             return Ok(());
         }

@@ -76,7 +76,8 @@ impl SnapshotReader {
             self.traffic.borrow_mut().received_bytes += (frame::HEAD_BYTES + body.len()) as u64;
             match kind {
                 Kind::Chunk if self.link.next <= self.received => {
-                    (self.link.next, self.owes_ack) = (self.link.next + 1, true);
+                    self.link.next += 1;
+                    self.owes_ack = true;
                     // Skip duplicates: after a reconnect, the sender repeats a chunk whose acknowledgement was lost.
                     if self.link.next > self.received {
                         self.received += 1;

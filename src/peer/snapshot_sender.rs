@@ -46,7 +46,8 @@ impl Sender<'_> {
         expected: Kind,
         time: Duration,
     ) -> Result<(), SnapshotError> {
-        let (mut give_up, mut pause) = (None, limits::PEER_RETRY_MIN);
+        let mut give_up = None;
+        let mut pause = limits::PEER_RETRY_MIN;
         loop {
             let written = self.write(kind, |out| out.extend_from_slice(body)).await;
             // Read briefly even after a failed write: a receiver that rejects the snapshot sends its reason before it closes.
@@ -64,7 +65,8 @@ impl Sender<'_> {
             if !self.peer.can_resume() {
                 return Err(broken.into());
             }
-            let (to, chunks) = (self.peer.id, self.acknowledged);
+            let to = self.peer.id;
+            let chunks = self.acknowledged;
             tracing::info!(%to, chunks, "a snapshot broke off, connecting again to continue it: {broken}");
             let give_up = *give_up.get_or_insert(Instant::now() + limits::PEER_SNAPSHOT_RESUME_MAX);
             loop {

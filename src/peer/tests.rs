@@ -143,7 +143,8 @@ impl Member {
 
 /// Members 1 and 2 of one cluster, connected to each other.
 fn pair() -> (Member, Member) {
-    let (one, two) = (Member::new(options(9, 1)), Member::new(options(9, 2)));
+    let one = Member::new(options(9, 1));
+    let two = Member::new(options(9, 2));
     introduce(&one, &two, &[one.peer(1), two.peer(2)]);
     (one, two)
 }
@@ -525,10 +526,12 @@ fn a_burst_of_requests_does_not_wait_for_pings() {
                 ..options(9, id)
             })
         };
-        let (one, two) = (member(1), member(2));
+        let one = member(1);
+        let two = member(2);
         introduce(&one, &two, &[one.peer(1), two.peer(2)]);
         let requests = [(); 4].map(|()| {
-            let (transport, body) = (Rc::clone(&one.transport), Bytes::from(vec![0; 300_000]));
+            let transport = Rc::clone(&one.transport);
+            let body = Bytes::from(vec![0; 300_000]);
             runtime::spawn_local(async move {
                 transport.request(MemberId(2), ECHO, body, PATIENCE).await
             })

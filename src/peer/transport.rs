@@ -87,7 +87,8 @@ impl Transport {
 
     /// Serves a connection to the peer port in a new task. If `objection` is set, refuses the handshake with that text.
     pub fn serve(&self, stream: Stream, objection: Option<String>) {
-        let (shared, peers) = (Rc::clone(&self.shared), Rc::clone(&self.peers));
+        let shared = Rc::clone(&self.shared);
+        let peers = Rc::clone(&self.peers);
         runtime::spawn_local(incoming::serve(shared, peers, stream, objection)).detach();
     }
 

@@ -315,7 +315,8 @@ impl GrpcOptions {
     }
 
     fn resolver(&self) -> Result<Option<Resolver>, String> {
-        let (prefix, ttl) = (self.resolver_prefix.clone(), self.resolver_ttl);
+        let prefix = self.resolver_prefix.clone();
+        let ttl = self.resolver_ttl;
         match (prefix.is_empty(), ttl) {
             (true, 0) => Ok(None),
             (true, _) => Err("--resolver-ttl needs a --resolver-prefix".into()),

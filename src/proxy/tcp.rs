@@ -103,7 +103,9 @@ impl Gateway {
             let mut found =
                 found.map_err(|source| GatewayError::Resolve { host: host.clone(), source })?;
             if found.any(|address| address == self.listen) {
-                let (host, port, listen) = (host.clone(), *port, self.listen);
+                let host = host.clone();
+                let port = *port;
+                let listen = self.listen;
                 return Err(GatewayError::OwnAddress { host, port, listen });
             }
         }
@@ -266,7 +268,8 @@ mod tests {
     fn connections_go_to_healthy_members_in_turn() {
         let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
         LocalSet::new().block_on(&runtime, async {
-            let ((a, task_a), (b, task_b)) = (member("a").await, member("b").await);
+            let (a, task_a) = member("a").await;
+            let (b, task_b) = member("b").await;
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let gateway = listener.local_addr().unwrap();
             let members = Rc::new(Members::new(vec![a, b], Duration::from_secs(60)));

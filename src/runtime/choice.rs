@@ -122,7 +122,8 @@ impl Choice {
     }
 
     fn log(&self) {
-        let (io, advice) = (self.io, self.advice());
+        let io = self.io;
+        let advice = self.advice();
         match (self.level, &self.obstacle) {
             (Some(uses), _) => tracing::info!(%io, %uses, "running on io_uring"),
             (None, None) => tracing::info!(%io, advice, "running on epoll"),

@@ -132,8 +132,8 @@ fn timers_expire_in_their_order_beside_dropped_ones() {
         let mut dropped = Timer::new(Duration::from_millis(2));
         poll_once(&mut dropped).await;
         drop(dropped);
-        let (mut never, mut later) =
-            (Timer::new(Duration::from_secs(3600)), Timer::new(Duration::from_millis(20)));
+        let mut never = Timer::new(Duration::from_secs(3600));
+        let mut later = Timer::new(Duration::from_millis(20));
         assert!(poll_once(&mut never).await.is_none());
         poll_once(&mut later).await;
         let begin = Instant::now();
@@ -225,7 +225,8 @@ fn a_socket_carries_more_than_its_buffers_hold_and_then_its_end() {
         let address = listener.local_addr().unwrap();
         let connecting = TcpStream::connect_timeout(address, Duration::from_secs(60));
         let (accepted, client) = zip(listener.accept(), connecting).await;
-        let (mut server, mut client) = (accepted.unwrap().bind_to_executor(), client.unwrap());
+        let mut server = accepted.unwrap().bind_to_executor();
+        let mut client = client.unwrap();
         assert_eq!(client.peer_addr().unwrap(), address);
         rustix::net::sockopt::set_socket_send_buffer_size(&client, 64 << 10).unwrap();
         let sent = b"0123456".repeat(200_000);
@@ -234,7 +235,8 @@ fn a_socket_carries_more_than_its_buffers_hold_and_then_its_end() {
             client.close().await.unwrap();
         };
         let receiving = async {
-            let (mut first, mut all) = ([0; 2], Vec::new());
+            let mut first = [0; 2];
+            let mut all = Vec::new();
             assert_eq!(server.peek(&mut first).await.unwrap(), 2);
             server.read_to_end(&mut all).await.unwrap();
             (first, all)

@@ -77,7 +77,8 @@ impl Shared {
 impl Pool {
     /// A pool of up to `threads` threads, which run on `cpus`.
     pub fn new(name: &'static str, threads: usize, cpus: Vec<usize>) -> Self {
-        let (started, has_warned) = (Cell::new(0), Cell::new(false));
+        let started = Cell::new(0);
+        let has_warned = Cell::new(false);
         Self {
             name,
             threads,
@@ -126,7 +127,8 @@ impl Pool {
     }
 
     fn start_thread(&self) {
-        let (shared, cpus) = (Arc::clone(&self.shared), self.cpus.clone());
+        let shared = Arc::clone(&self.shared);
+        let cpus = self.cpus.clone();
         let is_background = self.is_background;
         let thread = thread::spawn(self.name, move || {
             // If the CPU affinity cannot be set, the thread works on the CPU of the executor that started it.
@@ -136,7 +138,8 @@ impl Pool {
                 work();
             }
         });
-        let (pool, started) = (self.name, self.started.get());
+        let pool = self.name;
+        let started = self.started.get();
         match thread {
             Ok(_) => self.started.set(started + 1),
             Err(_) if self.has_warned.replace(true) => {}

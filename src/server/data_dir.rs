@@ -86,7 +86,8 @@ impl DataDir {
     }
 
     fn locked(path: &Path, is_shared: bool) -> Result<Self, DataDirError> {
-        let (layout, locks) = (Layout::Current, Vec::new());
+        let layout = Layout::Current;
+        let locks = Vec::new();
         let mut data_dir = Self { path: path.to_owned(), layout, is_shared, locks };
         data_dir.lock_directory(path)?;
         // Lock only the lock files that exist: a copy of a data directory may have none.
@@ -115,7 +116,8 @@ impl DataDir {
     }
 
     fn lock_file(&mut self, directory: &Path) -> Result<(), DataDirError> {
-        let (path, writes) = (directory.join(LOCK), !self.is_shared);
+        let path = directory.join(LOCK);
+        let writes = !self.is_shared;
         let file =
             File::options().read(true).write(writes).create(writes).truncate(false).open(&path);
         let file = file.map_err(|source| io_error("open the lock file in", directory, source))?;
@@ -275,7 +277,8 @@ mod tests {
     #[test]
     fn a_file_with_the_name_of_a_directory_is_reported() {
         let directory = tempfile::tempdir().unwrap();
-        let (file, link) = (directory.path().join("file"), directory.path().join("link"));
+        let file = directory.path().join("file");
+        let link = directory.path().join("link");
         fs::write(&file, "").unwrap();
         std::os::unix::fs::symlink("nowhere", &link).unwrap();
         for (path, wrong) in [(&file, &file), (&file.join("data"), &file), (&link, &link)] {

@@ -134,7 +134,8 @@ impl Store {
     }
 
     fn end_entry(&mut self, index: Index, term: Term) {
-        (self.application.look_ups, self.application.looked_up) = (VecDeque::new(), 0);
+        self.application.look_ups = VecDeque::new();
+        self.application.looked_up = 0;
         self.state.meta.applied = index;
         self.state.meta.term = term;
         self.state.meta.check();

@@ -94,7 +94,8 @@ impl Measure {
                 Some(last)
                     if last.bytes + bytes <= self.block_bytes && last.changes < CHANGES_MAX =>
                 {
-                    (last.changes, last.bytes) = (last.changes + 1, last.bytes + bytes);
+                    last.changes += 1;
+                    last.bytes += bytes;
                 }
                 _ => self.blocks.push(Block { first: ChangePlace::of(&change), changes: 1, bytes }),
             }
@@ -106,7 +107,8 @@ impl Measure {
 impl View {
     /// Whether a change survives the last compaction, regardless of how much this member has physically removed so far.
     pub(super) fn keeps(&self, change: &Change<'_>) -> bool {
-        let (main, compacted) = (ChangeId::from(change.id).main, self.compacted());
+        let main = ChangeId::from(change.id).main;
+        let compacted = self.compacted();
         match change.is_live {
             _ if main > compacted || self.finished_compaction() == compacted => true,
             true => is_newest(self.snapshot(), change, compacted),

@@ -58,7 +58,8 @@ pub fn check_records(view: &View) -> Result<(), Fault> {
         return Err(Fault::new(&unreadable(key)));
     }
     for change in view.snapshot().changes(Default::default()) {
-        let (id, key) = (ChangeId::from(change.id), change.key.escape_ascii());
+        let id = ChangeId::from(change.id);
+        let key = change.key.escape_ascii();
         if id.main > view.revision() {
             return Err(Fault::new(&format!(
                 "{key} has a change beyond revision {}",

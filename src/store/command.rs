@@ -562,7 +562,9 @@ impl Batch {
     /// Checks that [`Batch::decode`] can read an entry of another member, and that all its values can be decompressed. Returns
     /// the number of requests, and how many of them are [changes of the configuration](Command::is_conf_change).
     pub fn check(entry: Bytes) -> Result<(usize, usize), DecodeError> {
-        let (mut requests, mut changes, mut is_readable) = (0, 0, true);
+        let mut requests = 0;
+        let mut changes = 0;
+        let mut is_readable = true;
         Self::for_each_request(entry, |command, _| {
             is_readable = is_readable && command.all_values(|value| value.is_readable());
             requests += 1;

@@ -67,7 +67,8 @@ impl Compares {
         let mut holds = true;
         let walked = walk_newest(reader, &mut rest, work, |live| {
             let (order, bytes) = order(compare, Some(&live));
-            (has_keys, holds) = (true, relation_holds(compare, order));
+            has_keys = true;
+            holds = relation_holds(compare, order);
             let units = work::COMPARED_KEY + bytes;
             self.compared += units as u64;
             if holds { ControlFlow::Continue(units) } else { ControlFlow::Break(units) }
@@ -108,7 +109,8 @@ fn order(compare: &Compare, live: Option<&Live<'_>>) -> (Ordering, usize) {
     let actual = match target {
         CompareTarget::Value => {
             let value = record.map_or(Value::EMPTY, |record| record.value);
-            let (given, bytes) = (given_value(compare), value.len());
+            let given = given_value(compare);
+            let bytes = value.len();
             if !orders_values(compare) && bytes != given.len() {
                 return (bytes.cmp(&given.len()), 0);
             }

@@ -40,8 +40,9 @@ pub fn txn(request: &TxnRequest) -> Option<TxnRequest> {
     if !has_long {
         return None;
     }
-    let (mut request, mut budget, mut saves) =
-        (request.clone(), COMPRESSED_BYTES_PER_REQUEST, false);
+    let mut request = request.clone();
+    let mut budget = COMPRESSED_BYTES_PER_REQUEST;
+    let mut saves = false;
     change_puts(&mut request, &mut |put| {
         let value = compressed(&put.value, &mut budget);
         saves |= value.is_some();
@@ -63,7 +64,8 @@ fn compressed(value: &[u8], budget: &mut usize) -> Option<Bytes> {
 
 /// Appends the compressed value to `out`. False if the value is to stay plain: it is short, or shrinks too little or too much.
 fn compress(value: &[u8], out: &mut Vec<u8>) -> bool {
-    let (begin, (part, of)) = (out.len(), KEPT_PARTS);
+    let begin = out.len();
+    let (part, of) = KEPT_PARTS;
     let bytes_max = value.len() / of * part;
     value.len() >= VALUE_BYTES_MIN
         && (!looks_random(value) || compression::has_repetitions(value, bytes_max))

@@ -90,7 +90,8 @@ impl Counter {
 
     /// Prepares to count the keys that the range `bounds` had at an older revision, just after the change `until`.
     pub(super) fn old(recent: &Arc<RecentCounts>, bounds: &Bounds, until: ChangeId) -> Self {
-        let (larger, recent) = (recent.find(bounds, until), Arc::clone(recent));
+        let larger = recent.find(bounds, until);
+        let recent = Arc::clone(recent);
         let old =
             OldCount { recent, bounds: bounds.clone(), until, larger, count: Count::default() };
         Self { old: Some(Box::new(old)), ..Self::known(0) }

@@ -110,7 +110,8 @@ impl Drafting {
         self.before_deletion = None;
         let deleted = i64::from(writer.changes() - changes);
         let previous = || {
-            let (key, range_end) = (request.key.clone(), request.range_end.clone());
+            let key = request.key.clone();
+            let range_end = request.range_end.clone();
             RangeRequest { key, range_end, ..RangeRequest::default() }
         };
         self.end_operation((request.prev_kv && deleted > 0).then(previous), before);

@@ -79,7 +79,8 @@ pub(super) struct KeyValueFields<'a> {
 
 impl<'a> KeyValueFields<'a> {
     pub(super) fn of(live: &'a Live<'a>, shape: Shape) -> Self {
-        let (value, lease) = (shape.value(live.record), shape.lease(live.record));
+        let value = shape.value(live.record);
+        let lease = shape.lease(live.record);
         Self { live, value, value_bytes: value.len(), lease }
     }
 

@@ -76,7 +76,8 @@ impl View {
 impl HashScan {
     /// Begins a HashKV of `view` up to `revision`; 0 means the newest. Fails for a compacted or future revision.
     pub fn new(view: View, revision: i64) -> Result<Self, Rejected> {
-        let (newest, compacted) = (view.revision(), view.compacted());
+        let newest = view.revision();
+        let compacted = view.compacted();
         let revision = match Revision(revision) {
             Revision(0) => newest,
             asked if asked > Revision(0) && asked < compacted => return Err(Rejected::Compacted),

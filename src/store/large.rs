@@ -182,7 +182,8 @@ impl Layout {
 
     /// Adds an element of `TxnResponse.responses`. The protobuf tags and lengths before it are filled in once its size is known.
     fn add_to_txn(&mut self, response: Option<Operation>) {
-        let (place, before) = (self.message.pieces.len(), self.message.left);
+        let place = self.message.pieces.len();
+        let before = self.message.left;
         self.message.push_bytes(Bytes::new());
         let mut head = BytesMut::new();
         encode_key(RESPONSES_FIELD, WireType::LengthDelimited, &mut head);
@@ -257,7 +258,8 @@ impl Message {
     /// if the range scan has spent its budget on records that it skips.
     pub fn part(&mut self, space: usize) -> Bytes {
         let mut out = BytesMut::with_capacity(space);
-        let (view, mut work) = (&self.view, PART_WORK_BYTES);
+        let view = &self.view;
+        let mut work = PART_WORK_BYTES;
         while out.len() < space
             && let Some(piece) = self.pieces.front_mut()
         {
@@ -303,7 +305,8 @@ struct Part<'a> {
 
 impl Sink for Part<'_> {
     fn push(&mut self, live: &Live<'_>, shape: Shape) -> usize {
-        let (fields, begin) = (KeyValueFields::of(live, shape), self.out.len());
+        let fields = KeyValueFields::of(live, shape);
+        let begin = self.out.len();
         if fields.is_long() && self.out.len() + fields.field_len() > self.space {
             fields.encode_until_value(self.out);
             self.out[begin] = self.tag;
@@ -321,7 +324,8 @@ impl LongValue {
     fn copy(&mut self, view: &View, space: usize, out: &mut BytesMut) -> bool {
         let live = Live::known(view.snapshot(), self.id);
         let fields = KeyValueFields::of(&live, Shape::Whole);
-        let (value, made) = (fields.value(), self.made);
+        let value = fields.value();
+        let made = self.made;
         let copy = |value: &[u8], out: &mut BytesMut| {
             let rest = &value[made..];
             let taken = &rest[..rest.len().min(space)];

@@ -26,7 +26,8 @@ impl Leases<'_, '_> {
         &mut self,
         request: &LeaseGrantRequest,
     ) -> Result<LeaseGrantResponse, Rejected> {
-        let (id, ttl) = (LeaseId(request.id), request.ttl);
+        let id = LeaseId(request.id);
+        let ttl = request.ttl;
         if id == Lease::NONE {
             return Err(Rejected::LeaseNotFound);
         }
@@ -64,7 +65,8 @@ impl Leases<'_, '_> {
 
     pub(super) fn checkpoint(&mut self, request: &LeaseCheckpoints) {
         for checkpoint in &request.checkpoints {
-            let (id, remaining) = (LeaseId(checkpoint.id), checkpoint.remaining_ttl);
+            let id = LeaseId(checkpoint.id);
+            let remaining = checkpoint.remaining_ttl;
             if let Some(lease) = self.find_as_of(id, Index(request.as_of)) {
                 insert(self.writer.engine_mut(), id, &Lease { remaining, ..lease });
             }

@@ -136,7 +136,8 @@ impl Contents {
         &self,
         changes: impl Iterator<Item = Result<Change<'a>, E>>,
     ) -> Result<Orphans, Refused<E>> {
-        let (mut orphans, mut last) = (BTreeMap::new(), None);
+        let mut orphans = BTreeMap::new();
+        let mut last = None;
         for change in changes {
             let change = change.map_err(Refused::Other)?;
             let refused = |reason| Refused::Change { revision: change.revision, reason };

@@ -180,7 +180,8 @@ pub(super) fn remove(engine: &mut Engine, id: MemberId) {
 pub(super) fn open(reader: &Reader) -> Result<Members, Fault> {
     let members =
         Members::read(reader).ok_or_else(|| Fault::new("a member's record is not readable"))?;
-    let (found, highest) = (members.version, UNDERSTOOD.highest);
+    let found = members.version;
+    let highest = UNDERSTOOD.highest;
     if found > highest {
         let text = format!("the cluster has version {found}, this binary understands {highest}");
         return Err(Fault::newer(&text));

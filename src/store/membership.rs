@@ -115,7 +115,8 @@ impl Change<'_> {
 
     fn publish(&mut self, published: &Member) -> Result<(), Rejected> {
         let member = self.find(published.id)?;
-        let (name, client_ur_ls) = (published.name.clone(), published.client_ur_ls.clone());
+        let name = published.name.clone();
+        let client_ur_ls = published.client_ur_ls.clone();
         let member = Member { name, client_ur_ls, ..member.clone() };
         write(self.engine, &member);
         Ok(())

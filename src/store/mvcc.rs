@@ -178,7 +178,8 @@ impl<'a> Writer<'a> {
     ) -> Poll<()> {
         loop {
             let given = ROUND_WORK.min(*work);
-            let (mut victims, mut left) = (Victims::default(), given);
+            let mut victims = Victims::default();
+            let mut left = given;
             let progress = collect(self.engine, &mut victims, &mut left);
             self.delete_all(&victims);
             spend(work, given - left);

@@ -85,13 +85,16 @@ impl Draft {
             spend(&mut work, work::OPERATION);
             found.push((read.operation, kvs, end));
         }
-        let (mut found, mut number) = (found.into_iter().peekable(), 0);
+        let mut found = found.into_iter().peekable();
+        let mut number = 0;
         for_each_operation(&mut self.response, &mut |response| {
             if let Some((_, mut kvs, end)) = found.next_if(|(of, ..)| *of == number) {
                 match response {
                     Operation::ResponseRange(range) => {
                         let ScanEnd { more, count } = end;
-                        (range.kvs, range.more, range.count) = (kvs, more, count);
+                        range.kvs = kvs;
+                        range.more = more;
+                        range.count = count;
                     }
                     Operation::ResponsePut(put) => put.prev_kv = kvs.pop(),
                     Operation::ResponseDeleteRange(delete) => delete.prev_kvs = kvs,

@@ -179,7 +179,8 @@ impl Prefetch<'_> {
 
     /// Prefetches the keys of a range, and with `whole` their values.
     fn walk(&mut self, key: &[u8], range_end: &[u8], whole: bool) {
-        let (reader, mut budget) = (self.view.snapshot(), self.budget);
+        let reader = self.view.snapshot();
+        let mut budget = self.budget;
         // Stop when the prefetch's byte budget is spent. The range's remaining keys are read when the request is applied.
         _ = walk_newest(reader, &mut Bounds::new(key, range_end), &mut budget, |live| {
             let value = if whole { live.record.value.stored_bytes() } else { &[] };

@@ -102,7 +102,8 @@ fn step(view: &View, scan: &mut Scan, mut budget_bytes: usize, out: &mut BytesMu
 impl View {
     /// Reads a whole range at once. Use [`RangeScan`] for ranges of unknown size.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Rejected> {
-        let (mut kvs, mut budget) = (Vec::new(), usize::MAX);
+        let mut kvs = Vec::new();
+        let mut budget = usize::MAX;
         let end = scan(self, request)?.step(self.snapshot(), &mut budget, &mut kvs);
         let ScanEnd { more, count } = end.expect("invariant: the budget is unbounded");
         Ok(RangeResponse { header: header(self.revision()), kvs, more, count })

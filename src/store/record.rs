@@ -56,7 +56,8 @@ impl<'a> Live<'a> {
     /// Decodes the key-value that a change in the history wrote; `None` for a deletion.
     #[inline]
     pub(super) fn of_change(change: &Change<'a>) -> Option<Self> {
-        let (id, value) = (ChangeId::from(change.id), |form, _| Value::stored(form, change.value));
+        let id = ChangeId::from(change.id);
+        let value = |form, _| Value::stored(form, change.value);
         let record = change.is_live.then(|| Record::read(id, change.head, value).expect(SOUND))?;
         Some(Self { key: change.key, id, record })
     }

@@ -117,7 +117,8 @@ impl Store {
     /// Sets the applied index and term of a new store. Its raft log will begin after that entry.
     pub(super) fn begin_at(&mut self, applied: Index, term: Term) {
         assert!(!self.is_applying(), "invariant: the position changes between entries");
-        (self.state.meta.applied, self.state.meta.term) = (applied, term);
+        self.state.meta.applied = applied;
+        self.state.meta.term = term;
     }
 
     /// The revision of the last compaction, if the engine has yet to remove the old versions of keys. `None` while a migration is

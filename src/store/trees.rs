@@ -52,7 +52,8 @@ fn kv_key(key: &[u8], id: ChangeId) -> Vec<u8> {
 /// Decodes a record of the B+tree's table of changes by revision (`rev`) into the change's id and user key. `None` if malformed.
 fn read_rev<'a>(key: &[u8], mut value: &'a [u8]) -> Option<(ChangeId, &'a [u8])> {
     let (main, sub) = key.get(1..)?.split_first_chunk()?;
-    let (main, sub) = (i64::from_be_bytes(*main), u32::from_be_bytes(sub.try_into().ok()?));
+    let main = i64::from_be_bytes(*main);
+    let sub = u32::from_be_bytes(sub.try_into().ok()?);
     match value.split_off_first()? {
         b'p' | b't' => {}
         b'v' => _ = decode_varint(&mut value).ok()?,
@@ -108,7 +109,8 @@ impl FromTree {
     /// Copies about `STEP_BYTES` of the tree's records into `engine`. True once all are copied.
     pub(crate) fn step(&mut self, engine: &mut Engine) -> Result<bool, Failure> {
         let from = self.last.take().map_or(Vec::new(), |last| [&last[..], &[0]].concat());
-        let (mut last, mut head) = (None, Vec::new());
+        let mut last = None;
+        let mut head = Vec::new();
         let until = engine.statistics().unwritten_bytes + STEP_BYTES;
         for (key, value) in self.tree.records(&from).take_while(|(key, _)| key.first() != Some(&KV))
         {
@@ -140,7 +142,8 @@ impl FromTree {
     /// Reads from the B+tree the version of `user_key` that change `at` wrote. `None`: its record is missing or invalid.
     /// `Some(None)`: it is skipped as compacted. `Some(Some(None))`: it is a deletion.
     fn version(&self, at: ChangeId, user_key: &[u8]) -> Option<Option<Option<Record<'_>>>> {
-        let (wanted, is_old) = (kv_key(user_key, at), at.main <= self.compacted);
+        let wanted = kv_key(user_key, at);
+        let is_old = at.main <= self.compacted;
         let newest = is_old.then(|| kv_key(user_key, ChangeId::last_of(self.compacted)));
         let (key, value) = self.tree.records(newest.as_ref().unwrap_or(&wanted)).next()?;
         if key != wanted {
@@ -160,7 +163,9 @@ impl View {
         &self,
         mut write: impl FnMut(u64, Vec<u8>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let (mut build, mut end, reader) = (Build::default(), BEGIN_BYTES, self.snapshot());
+        let mut build = Build::default();
+        let mut end = BEGIN_BYTES;
+        let reader = self.snapshot();
         let mut write_next = |pages: Vec<u8>| {
             let offset = end;
             end += pages.len() as u64;
@@ -170,7 +175,8 @@ impl View {
             build.add(key, value, is_counted);
             if build.ready_bytes() >= 1 << 20 { write_next(build.take_pages()) } else { Ok(()) }
         };
-        let (mut tables, mut record) = (reader.cursor_at(&[]).peekable(), Vec::new());
+        let mut tables = reader.cursor_at(&[]).peekable();
+        let mut record = Vec::new();
         while let Some((key, value)) = tables.next_if(|(key, _)| *key < &[REV][..]) {
             add(key, value, false)?;
         }

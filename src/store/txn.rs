@@ -247,7 +247,8 @@ impl TxnRead {
     /// Continues the read-only transaction for about `work` units of `store::work`. Do not call it again after `Ready`.
     pub fn step(&mut self, mut work: usize) -> Poll<Result<Draft, Rejected>> {
         let Self { view, request, progress, drafting } = self;
-        let (reader, newest) = (view.snapshot(), view.revision());
+        let reader = view.snapshot();
+        let newest = view.revision();
         let before = Before { reader, meta: view.meta(), limits_compares: false };
         ready!(progress.choose(&before, request, 0, &mut work))?;
         let mut operation = |request: &Request, work: &mut usize| {

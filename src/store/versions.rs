@@ -30,7 +30,8 @@ pub fn for_each_version<B>(
     reader.versions(prefix).take_while(|entry| entry.key.starts_with(prefix)).try_for_each(
         |entry| {
             let value = Live::of_entry(reader, entry).map(|live| live.record);
-            let (mod_revision, sub) = (Revision(entry.id.revision.cast_signed()), entry.id.sub);
+            let mod_revision = Revision(entry.id.revision.cast_signed());
+            let sub = entry.id.sub;
             each(Version { key: entry.key.to_vec(), mod_revision, sub, value })
         },
     )

@@ -95,7 +95,8 @@ impl Walk {
         budget: &mut usize,
         mut visit: impl FnMut(Live<'_>) -> ControlFlow<(), usize>,
     ) -> bool {
-        let ((from, to), until) = (self.rest.range(), self.until.into());
+        let (from, to) = self.rest.range();
+        let until = self.until.into();
         let is_ascending = self.direction == Direction::Ascending;
         let keys = if is_ascending {
             reader.keys_from(from, until)
@@ -105,7 +106,9 @@ impl Walk {
         let is_within =
             |key: &[u8]| if is_ascending { to.is_none_or(|to| key < to) } else { key >= from };
         let mut keys = keys.take_while(|(key, _)| is_within(key)).fuse();
-        let (mut batch, mut size, mut last) = (Vec::<(&[u8], Option<Entry<'_>>)>::new(), 2, None);
+        let mut batch = Vec::<(&[u8], Option<Entry<'_>>)>::new();
+        let mut size = 2;
+        let mut last = None;
         let (next, last) = 'walk: loop {
             batch.clear();
             batch.extend(keys.by_ref().take(size));
@@ -155,7 +158,8 @@ pub(super) fn walk_newest<'a>(
         newest(reader, &rest.from).map(|live| visit(live, work));
         return Poll::Ready(());
     }
-    let (mut keys, mut is_first) = (reader.keys_from(&rest.from, urd_engine::ChangeId::MAX), true);
+    let mut keys = reader.keys_from(&rest.from, urd_engine::ChangeId::MAX);
+    let mut is_first = true;
     while let Some(live) =
         keys.next_live(rest.to.as_deref()).and_then(|it| Live::of_entry(reader, it))
     {

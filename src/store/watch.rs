@@ -117,7 +117,8 @@ impl EventField<'_> {
         prev_kv: bool,
         show: impl FnOnce(&EventField<'_>) -> T,
     ) -> T {
-        let (put, previous) = (Live::of_change(&change.stored), previous(view, change, prev_kv));
+        let put = Live::of_change(&change.stored);
+        let previous = previous(view, change, prev_kv);
         let fields = |live| KeyValueFields::of(live, Shape::Whole);
         show(&EventField {
             change,

@@ -21,7 +21,8 @@ pub fn own_certificate(
     hosts: &[&str],
     years: u32,
 ) -> Result<Arc<Identity>, SystemError> {
-    let (certificate, key) = (directory.join("cert.pem"), directory.join("key.pem"));
+    let certificate = directory.join("cert.pem");
+    let key = directory.join("key.pem");
     let settings = tls::Settings {
         cert_file: Some(certificate.clone()),
         key_file: Some(key.clone()),

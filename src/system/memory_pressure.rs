@@ -246,7 +246,8 @@ mod tests {
     #[test]
     fn the_kernel_reports_the_counters() {
         let look = || Look::now(Instant::now(), Revision(1), 0).unwrap();
-        let (first, second) = (look(), look());
+        let first = look();
+        let second = look();
         assert!(second.faults >= first.faults && second.reads >= second.faults);
     }
 }

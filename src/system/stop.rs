@@ -38,7 +38,8 @@ impl Stop {
     /// Handles SIGTERM and SIGINT. Another signal after [`REPEAT_TIME`] ends the process at once, with exit code 1, in case the
     /// shutdown hangs.
     pub fn on_signals() -> io::Result<Self> {
-        let (stop, is_overdue) = (Self::default(), Arc::new(AtomicBool::new(false)));
+        let stop = Self::default();
+        let is_overdue = Arc::new(AtomicBool::new(false));
         let mut signals = Signals::new([SIGTERM, SIGINT])?;
         for signal in [SIGTERM, SIGINT] {
             flag::register_conditional_shutdown(signal, 1, Arc::clone(&is_overdue))?;
@@ -147,7 +148,8 @@ mod tests {
 
     #[test]
     fn a_wait_ends_with_a_result_or_after_its_time_or_by_a_signal() {
-        let (long, short) = (Duration::from_secs(60), Duration::from_millis(1));
+        let long = Duration::from_secs(60);
+        let short = Duration::from_millis(1);
         let stop = Stop::default();
         let mut attempts = 0..3;
         let third = stop.retry(long, || (attempts.next() == Some(2)).then_some("third"));

@@ -685,11 +685,13 @@ impl<D: Disk> Log<D> {
     ) -> impl Future<Output = Result<Completed, WriteError>> + use<D> {
         let tail = self.tail();
         let file = tail.file.clone().expect("invariant: the last segment is open");
-        let (disk, id) = (self.disk.clone(), tail.header.id);
+        let disk = self.disk.clone();
+        let id = tail.header.id;
         let latch = Latch(Some(self.failed.clone()));
         let space = self.space.is_awaited.get().then(|| self.space.clone());
         async move {
-            let (at, bytes) = (u64::from(offset), buffer.as_ref().len());
+            let at = u64::from(offset);
+            let bytes = buffer.as_ref().len();
             let name = || disk.path(&segment::segment_name(id));
             let check = |written| match written {
                 Ok(written) if written == bytes => Ok(()),

@@ -330,8 +330,8 @@ fn scan_segment<D: ReadDisk>(
         HeaderFault::Damaged { offset, found, expected } => damage(offset, found, expected).into(),
     })?;
     if header.id != id {
-        let (found, expected) =
-            (format!("segment id {}", header.id), format!("{id}, as the file's name says"));
+        let found = format!("segment id {}", header.id);
+        let expected = format!("{id}, as the file's name says");
         return Err(damage(format::segment_header::ID, found, expected).into());
     }
     if u64::from(header.bytes) != file.bytes {
@@ -353,8 +353,8 @@ pub(crate) async fn examine<D: ReadDisk>(
     match case.row().verdict {
         Verdict::Continue | Verdict::End => {}
         Verdict::Cut => {
-            let (Damage { file, offset, found, .. }, why) =
-                (damage(disk, &scan, None), case.row().why);
+            let Damage { file, offset, found, .. } = damage(disk, &scan, None);
+            let why = case.row().why;
             warnings.push(format!("{file}: cut at offset {offset}: found {found}: {why}"));
         }
         Verdict::Damaged if known_end.is_of_live_copy && scan.was_copied_before_a_roll() => {

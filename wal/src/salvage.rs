@@ -43,7 +43,8 @@ impl Fragment {
         if frame.kind == Kind::Entry && (self.base..=self.last()).contains(&base) {
             self.entries.truncate((base - self.base) as usize);
         } else {
-            (self.base, self.entries) = (base, Vec::new());
+            self.base = base;
+            self.entries = Vec::new();
         }
         self.entries.extend((frame.kind == Kind::Entry).then(|| frame.payload.to_vec()));
     }
@@ -145,7 +146,8 @@ pub fn verify(
         expected: "the bytes that were written".to_owned(),
     };
     // `base` is the file offset of the buffer's first byte.
-    let (mut buffer, mut base) = (Vec::new(), 0);
+    let mut buffer = Vec::new();
+    let mut base = 0;
     let mut get = |offset: usize, bytes: usize| {
         while base + buffer.len() < offset + bytes {
             base += buffer.drain(..buffer.len().min(offset - base)).count();

@@ -95,7 +95,8 @@ impl Batch<'_> {
         }
         for entry in self.entries {
             let offset = encoder.frame(Kind::Entry, entry.index, entry.payload);
-            let (offset, bytes) = (seat.at.offset + narrow(offset), narrow(entry.payload_bytes()));
+            let offset = seat.at.offset + narrow(offset);
+            let bytes = narrow(entry.payload_bytes());
             place(entry.index, Location { segment: seat.at.segment, offset, bytes });
         }
         assert_eq!(

@@ -279,6 +279,7 @@ fn spread(sample: &Sample) -> String {
     if sample.values.len() == 1 {
         return figure(sample.median);
     }
-    let (min, max) = (figure(sample.min), figure(sample.max));
+    let min = figure(sample.min);
+    let max = figure(sample.max);
     format!("{} ({min} - {max})", figure(sample.median))
 }

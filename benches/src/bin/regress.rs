@@ -103,7 +103,8 @@ fn regress(cli: &Cli) -> io::Result<Verdict> {
     let stored = cli.baseline.as_deref().map(|it| stored(it, &out, &workloads)).transpose()?;
     let bench = prepare(cli, &own)?;
     let count = cli.rounds.unwrap_or(if cli.flags.quick { 10 } else { 16 });
-    let (mut rows, mut kept) = (Vec::new(), Rounds::new());
+    let mut rows = Vec::new();
+    let mut kept = Rounds::new();
     for workload in workloads.into_iter().map(|it| Workload { keys: KEYS, ..it }) {
         let base = stored.as_ref().map(|stored| &stored[workload.name][..]);
         let mut sides = vec![Vec::new(); bench.programs.len()];

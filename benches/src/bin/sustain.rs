@@ -77,7 +77,8 @@ fn main() -> ExitCode {
 }
 
 fn sustain(cli: &Cli) -> io::Result<()> {
-    let (repository, target) = (cargo::repository(), cargo::target_directory());
+    let repository = cargo::repository();
+    let target = cargo::target_directory();
     let own = target.join("sustain");
     let build = || cargo::build(&repository, &target, "benchmark", "benchmark");
     let benchmark = cli.benchmark.clone().map_or_else(build, Ok)?;
@@ -131,7 +132,9 @@ impl Run<'_> {
             "store MB",
             "load generator us/put",
         ];
-        let (mut table, mut kept, mut rates) = (Table::new(heading), None, Vec::new());
+        let mut table = Table::new(heading);
+        let mut kept = None;
+        let mut rates = Vec::new();
         for minute in 1..=self.cli.minutes {
             let status: StatusResponse =
                 self.call("/etcdserverpb.Maintenance/Status", &StatusRequest {})?;
@@ -148,7 +151,8 @@ impl Run<'_> {
         }
         let rate = rates.iter().sum::<f64>() / rates.len() as f64;
         rates.sort_by(f64::total_cmp);
-        let (level, restart) = (rates[0] / rates[rates.len() - 1], self.restart()?.as_secs_f64());
+        let level = rates[0] / rates[rates.len() - 1];
+        let restart = self.restart()?.as_secs_f64();
         println!(
             "{table}\n{rate:.0} puts/s; the slowest minute has {level:.2} of the best; healthy {restart:.2} s after a kill.\n"
         );
@@ -160,8 +164,9 @@ impl Run<'_> {
     fn minute(&self, minute: u64) -> io::Result<(f64, [String; 10])> {
         let arguments = self.arguments(&["--duration=1m".into(), format!("--seed={minute}")])?;
         let written = || self.cluster.each(|pid| process::proc_number(pid, "io", "write_bytes:"));
-        let (cpu_before, written_before, benchmark) =
-            (self.cluster.cpu_time()?, written()?, self.benchmark);
+        let cpu_before = self.cluster.cpu_time()?;
+        let written_before = written()?;
+        let benchmark = self.benchmark;
         let mut anonymous = 0;
         let report: Report = thread::scope(|scope| {
             let load = scope.spawn(|| generate(benchmark, &arguments, LOAD_TIMEOUT));
@@ -173,7 +178,8 @@ impl Run<'_> {
         })?;
         let status: StatusResponse =
             self.call("/etcdserverpb.Maintenance/Status", &StatusRequest {})?;
-        let (puts, latency) = (report.requests as f64, &report.latency);
+        let puts = report.requests as f64;
+        let latency = &report.latency;
         let row = [
             minute.to_string(),
             figure(report.requests_per_second),
@@ -191,8 +197,8 @@ impl Run<'_> {
 
     /// Kills the server under load. Returns the time until it is healthy again.
     fn restart(&mut self) -> io::Result<Duration> {
-        let (arguments, benchmark) =
-            (self.arguments(&["--duration=1m".into(), "--seed=0".into()])?, self.benchmark);
+        let arguments = self.arguments(&["--duration=1m".into(), "--seed=0".into()])?;
+        let benchmark = self.benchmark;
         thread::scope(|scope| {
             // It fails with the kill.
             scope.spawn(|| generate(benchmark, &arguments, LAST_LOAD + SAMPLE_INTERVAL).ok());

@@ -46,7 +46,9 @@ const fn tables() -> Tables {
         offset: [0; LENGTH_MAX + 1],
         symbols: [0; 256],
     };
-    let (mut code, mut filled, mut length) = (0, 0, 1);
+    let mut code = 0;
+    let mut filled = 0;
+    let mut length = 1;
     while length <= LENGTH_MAX {
         code <<= 1;
         tables.first[length] = code;
@@ -83,7 +85,8 @@ pub(super) fn decode(input: &[u8], output: &mut Vec<u8>) -> Option<()> {
             let nth = code.wrapping_sub(TABLES.first[length]);
             if code >= TABLES.first[length] && nth < TABLES.count[length] {
                 output.push(TABLES.symbols[TABLES.offset[length] + nth as usize]);
-                (code, length) = (0, 0);
+                code = 0;
+                length = 0;
             }
         }
     }

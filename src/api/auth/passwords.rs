@@ -102,7 +102,8 @@ impl Passwords {
         if known.len() >= KNOWN_MAX {
             known.clear();
         }
-        let (digest, until) = (self.digest(password), now + KNOWN_SECONDS);
+        let digest = self.digest(password);
+        let until = now + KNOWN_SECONDS;
         known.insert(user.to_owned(), Known { hash, digest, until });
     }
 

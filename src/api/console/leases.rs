@@ -50,7 +50,8 @@ pub(super) async fn serve<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> Res
             return refuse(StatusCode::UNAUTHORIZED, Code::Unauthenticated, "invalid auth token");
         }
     }
-    let (id, from) = (number(request, "id"), number(request, "from"));
+    let id = number(request, "id");
+    let from = number(request, "from");
     let view = node.published().view.clone();
     let read = move || match id {
         Some(id) => keys(&view, LeaseId(id)).to_string(),

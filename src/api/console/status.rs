@@ -60,7 +60,8 @@ pub(super) async fn serve<N: Log + Upkeep>(
 
 /// Whether a leader is known, and how many voters are connected. Everybody may see this, since the metrics show it as well.
 fn majority<N: Upkeep>(node: &N) -> Value {
-    let (published, traffic) = (node.published(), node.peer_traffic());
+    let published = node.published();
+    let traffic = node.peer_traffic();
     let voters = || published.view.members().iter().filter(|member| !member.is_learner);
     let is_connected = |member: &&Member| {
         let id = MemberId(member.id);
@@ -92,8 +93,9 @@ fn sample(sample: &Sample, rank: Rank) -> Value {
 }
 
 fn members<N: Upkeep>(node: &N) -> Value {
-    let (published, reports, traffic) =
-        (node.published(), node.member_reports(), node.peer_traffic());
+    let published = node.published();
+    let reports = node.member_reports();
+    let traffic = node.peer_traffic();
     let entry = |member: &Member| {
         let id = MemberId(member.id);
         let reported = reports.iter().find(|reported| reported.member == id);

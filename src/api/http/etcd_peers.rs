@@ -21,7 +21,8 @@ pub(super) fn record(request: &Request<Bytes>) {
     let from = request.headers().get("x-server-from").and_then(|id| id.to_str().ok());
     let from = from.and_then(|id| u64::from_str_radix(id, 16).ok());
     let Some(from) = from.filter(|_| request.uri().path().starts_with("/raft")) else { return };
-    let (now, mut last) = (Instant::now(), LAST.lock().unwrap_or_else(PoisonError::into_inner));
+    let now = Instant::now();
+    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
     let warned = last.map(|(_, warned)| warned).filter(|at| at.elapsed() < WARNING_INTERVAL);
     *last = Some((now, warned.unwrap_or(now)));
     if warned.is_none() {

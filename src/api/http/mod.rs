@@ -71,7 +71,8 @@ async fn serve_clients<N: Node>(
     client: &Rc<Client>,
     request: Request<Bytes>,
 ) -> Response<Body> {
-    let (path, limits) = (request.uri().path(), &node.state().limits);
+    let path = request.uri().path();
+    let limits = &node.state().limits;
     let mut response = if request.method() == Method::OPTIONS {
         // Any `OPTIONS` request gets an empty body: a browser's CORS preflight needs only the headers.
         Response::new(Body::Whole(Bytes::new()))

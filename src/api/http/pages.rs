@@ -69,7 +69,8 @@ fn version<N: State>(node: &N) -> Response<Bytes> {
     // The JSON of `/version` is formatted by hand, to keep etcd's order of fields. No field needs escaping.
     let published = node.published();
     let members = published.view.members();
-    let (cluster, own) = (members.etcd_version(), env!("CARGO_PKG_VERSION"));
+    let cluster = members.etcd_version();
+    let own = env!("CARGO_PKG_VERSION");
     let body = format!(
         r#"{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{cluster}","storage":"{cluster}","urd":"{own}","urdcluster":{}}}"#,
         members.version()
@@ -79,7 +80,8 @@ fn version<N: State>(node: &N) -> Response<Bytes> {
 
 /// `/debug/vars`: the variables of etcd, without Go's memory statistics.
 fn variables<N: State>(node: &N) -> Response<Bytes> {
-    let (published, own) = (node.published(), node.state().identity.member);
+    let published = node.published();
+    let own = node.state().identity.member;
     let descriptors = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     let leader = published.leader.map_or_else(|| "0".to_owned(), |leader| leader.to_string());
     let state = if published.leader == Some(own) { "StateLeader" } else { "StateFollower" };

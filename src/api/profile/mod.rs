@@ -164,7 +164,8 @@ impl Tables {
     }
 
     fn function(&mut self, name: &str, file: &str) -> u64 {
-        let (name, filename) = (self.string(name), self.string(file));
+        let name = self.string(name);
+        let filename = self.string(file);
         *self.functions.entry((name, filename)).or_insert_with(|| {
             let id = self.function.len() as u64 + 1;
             self.function.push(Function { id, name, filename });

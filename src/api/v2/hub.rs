@@ -255,7 +255,8 @@ mod tests {
                 ..V2Request::default()
             });
             let batch = Batch::decode(batch.finish()).unwrap();
-            let (index, term) = (self.store.applied().next(), self.store.term());
+            let index = self.store.applied().next();
+            let term = self.store.term();
             self.store.apply(index, term, &batch);
             self.store.publish();
         }

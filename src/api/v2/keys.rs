@@ -112,7 +112,8 @@ async fn list<N: Tasks>(
     (path, recursive): (Path, bool),
     (share, held): (&Share, &mut Held),
 ) -> Result<(Event, usize), Error> {
-    let (view, now) = (published.view.clone(), node.unix_nanoseconds());
+    let view = published.view.clone();
+    let now = node.unix_nanoseconds();
     let mut listing = node.aside(move || Listing::new(view, &path, recursive, now)).await?;
     loop {
         let found;

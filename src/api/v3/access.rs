@@ -154,7 +154,8 @@ fn go_on<N: Node>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof, serve:
         return serve(node, call);
     }
     let user = caller.clone().unwrap_or_default().map(|caller| Proven { caller, is_at_revision });
-    let (method, client) = (call.method, Rc::clone(&call.credentials.client));
+    let method = call.method;
+    let client = Rc::clone(&call.credentials.client);
     call.reply = Identified { node: Rc::clone(node), method, client, user }.wrap(call.reply);
     let checked = caller.and_then(|caller| match need {
         Need::User if caller.is_none() => Err(Rejected::UserNameEmpty),

@@ -243,7 +243,9 @@ async fn login<N: Log>(
         // As in etcd, logins fail if no tokens are configured.
         Tokens::None => Err(Rejected::AuthFailed.into()),
         Tokens::Jwt(jwt) => {
-            let (jwt, user, now) = (Arc::clone(jwt), name.to_owned(), node.unix_seconds());
+            let jwt = Arc::clone(jwt);
+            let user = name.to_owned();
+            let now = node.unix_seconds();
             let signed = node.compute(move || jwt.sign(&user, revision, now)).await;
             let token = signed.ok_or_else(|| {
                 let text = "auth: token signing attempted with verify-only key";
@@ -275,8 +277,10 @@ pub(crate) async fn is_password<N: Tasks>(
     user: &User,
     password: &Secret<Bytes>,
 ) -> Result<bool, Status> {
-    let (known, hash) = (&node.state().authenticator.passwords, user.password_hash().clone());
-    let (given, expected) = (password.0.clone(), hash.clone());
+    let known = &node.state().authenticator.passwords;
+    let hash = user.password_hash().clone();
+    let given = password.0.clone();
+    let expected = hash.clone();
     let compare = move || {
         let expected = std::str::from_utf8(&expected).unwrap_or_default();
         bcrypt::verify(&given, expected).unwrap_or(false)

@@ -22,7 +22,8 @@ use super::waits::await_feature;
 use crate::node::{Log, linearizable};
 
 pub fn downgrade<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    let (working, message) = (Rc::clone(node), message.clone());
+    let working = Rc::clone(node);
+    let message = message.clone();
     node.spawn(async move {
         match judge(&working, &message).await {
             Ok(Next::Propose(change)) => {

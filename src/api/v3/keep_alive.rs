@@ -131,7 +131,8 @@ impl<N: Leader> KeepAlives<N> {
             }
             return Ok(());
         }
-        let (node, credentials) = (&*self.node, &self.credentials);
+        let node = &*self.node;
+        let credentials = &self.credentials;
         let caller = access::identify(node, auth, credentials);
         let permitted = caller.clone().and_then(|caller| {
             let caller = caller.ok_or(Rejected::UserNameEmpty)?;

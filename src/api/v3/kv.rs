@@ -180,7 +180,8 @@ pub fn answer_range<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<d
     }
     let start = Instant::now();
     if node.reads_aside() {
-        let (working, view) = (Rc::clone(node), published.view.clone());
+        let working = Rc::clone(node);
+        let view = published.view.clone();
         return node.spawn(async move {
             let begin = move || (begin_range(&view, &request), request);
             let (begun, request) = working.aside(begin).await;
@@ -311,7 +312,8 @@ pub fn answer_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<
     if node.state().turns.refuses(&share) {
         return reply.fail(Unavailable::TooManyRequests.into());
     }
-    let (view, working) = (published.view.clone(), Rc::clone(node));
+    let view = published.view.clone();
+    let working = Rc::clone(node);
     node.spawn(async move {
         let mut scan = match working.aside(move || RangeScan::new(view, &request)).await {
             Ok(scan) => scan,

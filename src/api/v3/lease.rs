@@ -94,7 +94,8 @@ async fn describe<N: Leader>(
     remaining: LeaseResponse,
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
-    let (id, remaining) = (LeaseId(request.id), remaining?);
+    let id = LeaseId(request.id);
+    let remaining = remaining?;
     // A follower may not have applied the lease's grant yet, so it makes a linearizable read first.
     if node.published().leader != Some(node.state().identity.member) {
         linearizable(node).await?;
@@ -173,7 +174,8 @@ pub(super) async fn permit_list<N: Tasks>(
     }
     let mut place = Some(LeaseId(i64::MIN));
     while let Some(from) = place {
-        let (view, reader) = (view.clone(), reader.clone());
+        let view = view.clone();
+        let reader = reader.clone();
         let slice = move || {
             let mut permitted = Ok(());
             let next = view.for_each_lease(from, LEASES_PER_CHECK, |id, _| {

@@ -37,7 +37,8 @@ const SCRUBBED_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) fn call<N: Node>(node: &Rc<N>, method: Method, message: Bytes, reply: Box<dyn Reply>) {
     let working = Rc::clone(node);
     node.spawn(async move {
-        let (node, client) = (&*working, &*reply);
+        let node = &*working;
+        let client = &*reply;
         let response = match method {
             Method::Defragment => defragment(node, &message, client).await,
             Method::Hash => hash(node, &message, client).await,
@@ -175,7 +176,8 @@ async fn scrub<N: Tasks + Upkeep>(
 async fn hash<N: Upkeep>(node: &N, message: &Bytes, reply: &dyn Reply) -> Result<Encoded, Status> {
     let HashRequest {} = decode(message)?;
     let hashing = async {
-        let (published, start) = (node.published(), Instant::now());
+        let published = node.published();
+        let start = Instant::now();
         let mut scan = TreeHash::new(published.view.clone());
         let step = move || scan.step(limits::HASH_SLICE_BYTES);
         let hash = in_slices(node, &reply.share(), step).await;

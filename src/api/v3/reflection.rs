@@ -102,7 +102,8 @@ impl Index {
 
 /// The encoded descriptors of a file, and of all that it imports directly or indirectly.
 fn with_imports(file: FileDescriptor) -> Vec<Bytes> {
-    let (mut files, mut next) = (vec![file], 0);
+    let mut files = vec![file];
+    let mut next = 0;
     while let Some(file) = files.get(next).cloned() {
         let new: Vec<_> = file.dependencies().filter(|import| !files.contains(import)).collect();
         files.extend(new);
@@ -148,7 +149,8 @@ fn respond(message: &Bytes) -> Result<ServerReflectionResponse, Status> {
         return Err(Status::new(Code::InvalidArgument, "the reflection request asks for nothing"));
     };
     let response = INDEX.find(wanted).unwrap_or_else(|missing| {
-        let (error_code, error_message) = (Code::NotFound as i32, format!("unknown {missing}"));
+        let error_code = Code::NotFound as i32;
+        let error_message = format!("unknown {missing}");
         MessageResponse::ErrorResponse(ErrorResponse { error_code, error_message })
     });
     Ok(ServerReflectionResponse {

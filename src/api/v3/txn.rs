@@ -79,7 +79,8 @@ async fn draft_in_turns<N: Tasks>(
     mut read: TxnRead,
     reply: &dyn Reply,
 ) -> Result<(TxnRead, Result<Draft, Rejected>), Status> {
-    let (turns, share) = (&node.state().turns, reply.share());
+    let turns = &node.state().turns;
+    let share = reply.share();
     let mut held = Held::until_the_end(Arc::clone(turns.memory()));
     if turns.refuses(&share) || !held.try_set(read.held_bytes()) {
         return Err(Unavailable::TooManyRequests.into());
@@ -108,7 +109,8 @@ fn answer_drafted<N: Upkeep>(
     let mut operations = Operations::default();
     operations.add_operation(draft.response());
     (0..operations.ranges).for_each(|_| node.count_range());
-    let (view, request) = (read.view().clone(), read.into_request());
+    let view = read.view().clone();
+    let request = read.into_request();
     answer_draft(node, view, (draft, Origin::Read), reply, move || Details::of_txn(&request));
 }
 

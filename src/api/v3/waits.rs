@@ -56,7 +56,8 @@ pub(super) async fn await_feature<N: Tasks>(
     if published.leader.is_none() {
         return Err(Unavailable::NoLeader.into());
     }
-    let (needed, version) = (feature.needs(), published.view.members().version());
+    let needed = feature.needs();
+    let version = published.view.members().version();
     let text = format!(
         "etcdserver: {what} need cluster version {needed}, and the cluster has version {version}. It is raised some seconds \
          after all members run a release that understands it: start or remove members that are down, and upgrade older ones"

@@ -184,7 +184,8 @@ pub fn cpus(text: &str) -> Result<Vec<usize>, String> {
     let mut cpus = BTreeSet::new();
     for part in text.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let (first, last) = (number(first)?, number(last)?);
+        let first = number(first)?;
+        let last = number(last)?;
         if first > last {
             return Err(format!("the range {} ends before it begins", part.trim()));
         }

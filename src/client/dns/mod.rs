@@ -78,7 +78,8 @@ pub fn find(kind: &str, suffix: &str, domain: &str) -> Found {
         let dash = if suffix.is_empty() { "" } else { "-" };
         format!("_{kind}{security}{dash}{suffix}._tcp.{domain}")
     };
-    let (encrypted, plain) = (name("-ssl"), name(""));
+    let encrypted = name("-ssl");
+    let plain = name("");
     let runtime = match runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

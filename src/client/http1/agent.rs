@@ -129,7 +129,8 @@ async fn unless_stalled<T>(
     time: Duration,
     work: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
-    let (mut work, mut stall) = (pin!(work), pin!(sleep(time)));
+    let mut work = pin!(work);
+    let mut stall = pin!(sleep(time));
     poll_fn(|context| {
         if !stall.is_elapsed() {
             stall.set(sleep(time));
@@ -220,7 +221,8 @@ mod tests {
         respond(&listener.accept().unwrap().0, "HTTP/1.1 407 Who\r\n\r\n");
         assert_eq!(body(), format!("proxy {address}: it responds 407 to CONNECT"));
 
-        let (body, (stream, _)) = (get(&agent), listener.accept().unwrap());
+        let body = get(&agent);
+        let (stream, _) = listener.accept().unwrap();
         let head = respond(&stream, "HTTP/1.1 200 OK\r\n\r\n");
         assert_eq!(head[0], "CONNECT s3.invalid:80 HTTP/1.1");
         assert_eq!(head[2], "Proxy-Authorization: Basic YTpi");

@@ -85,7 +85,8 @@ impl Identity {
 
     /// Reads all TLS files again. Fails, and keeps the old ones, if a file is unusable or would cause a new warning.
     pub fn reload(&self) -> Result<(), Error> {
-        let (old, new) = (self.warnings(), Loaded::read(&self.settings)?);
+        let old = self.warnings();
+        let new = Loaded::read(&self.settings)?;
         let is_known = |new: &Warning| {
             let kind = discriminant(&new.flaw);
             old.iter().any(|old| old.path == new.path && discriminant(&old.flaw) == kind)

@@ -99,7 +99,9 @@ pub(super) fn are_valid<'a>(
 ) -> bool {
     // RFC 5280's countdowns (6.1.2) of certificates until `requireExplicitPolicy`, `inhibitPolicyMapping` and `inhibitAnyPolicy`
     // take effect.
-    let (mut explicit, mut mapping, mut any) = (u32::MAX, u32::MAX, u32::MAX);
+    let mut explicit = u32::MAX;
+    let mut mapping = u32::MAX;
+    let mut any = u32::MAX;
     let mut expected = BTreeSet::from([ANY]);
     let mut all_have_policies = true;
     for (policies, is_self_issued) in intermediates {

@@ -42,7 +42,9 @@ pub(super) enum Hello {
 pub(super) fn hide(records: &mut [u8]) -> Hello {
     let incomplete =
         if records.len() < HELD_BYTES_MAX { Hello::Incomplete } else { Hello::Unchanged };
-    let (mut message, mut fragments, mut start) = (Vec::new(), Vec::new(), 0);
+    let mut message = Vec::new();
+    let mut fragments = Vec::new();
+    let mut start = 0;
     while !is_complete(&message) {
         let Some(&[kind, major, _, high, low]) = records.get(start..start + RECORD_HEAD_BYTES)
         else {

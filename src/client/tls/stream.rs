@@ -96,7 +96,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
     async fn handshake(stream: S, mut tls: Connection) -> io::Result<Self> {
         tls.set_buffer_limit(Some(UNSENT_BYTES_MAX));
         let is_new = matches!(tls, Connection::Server(_));
-        let (undecrypted, hello) = (Vec::new(), is_new.then(Vec::new));
+        let undecrypted = Vec::new();
+        let hello = is_new.then(Vec::new);
         let mut encrypted =
             Box::new(Encrypted { stream, tls, undecrypted, is_new, hello, names: None });
         poll_fn(|context| encrypted.poll_handshake(context)).await?;

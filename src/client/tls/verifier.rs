@@ -130,7 +130,8 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let (leaf, sent) = (Certificate::parse(end_entity)?, parse_all(intermediates)?);
+        let leaf = Certificate::parse(end_entity)?;
+        let sent = parse_all(intermediates)?;
         chain::verify(&leaf, &sent, &self.trusted, Purpose::Client, now)?;
         self.rules.check(&leaf, &sent)?;
         Ok(ClientCertVerified::assertion())
@@ -181,7 +182,8 @@ impl ServerCertVerifier for ServerVerifier {
                 trusted.get_or_init(|| pem::system_authorities().into())
             }
         };
-        let (leaf, sent) = (Certificate::parse(end_entity)?, parse_all(intermediates)?);
+        let leaf = Certificate::parse(end_entity)?;
+        let sent = parse_all(intermediates)?;
         chain::verify(&leaf, &sent, trusted, Purpose::Server, now)?;
         let names = Names::of(&leaf);
         let check = |name: &ServerName<'_>| match names.include(&name.to_str()) {

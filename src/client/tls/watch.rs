@@ -89,7 +89,8 @@ impl Watched {
 
     /// Logs each new warning about the TLS files, for example that a certificate has expired while in use.
     fn warn(&mut self, identity: &Identity) {
-        let (purpose, warnings) = (self.purpose, identity.warnings());
+        let purpose = self.purpose;
+        let warnings = identity.warnings();
         for warning in warnings.iter().filter(|warning| !self.warned.contains(warning)) {
             tracing::warn!(purpose, "{warning}; handshakes that need it fail until it is replaced");
         }

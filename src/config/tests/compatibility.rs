@@ -62,7 +62,8 @@ fn updated(page: &str) -> String {
         ("former", table(FLAGS.iter().filter(is_former))),
         ("own", table(FLAGS.iter().filter(is_own))),
     ] {
-        let (begin, end) = (format!("<!-- flags: {name} -->\n"), "<!-- end -->");
+        let begin = format!("<!-- flags: {name} -->\n");
+        let end = "<!-- end -->";
         let (before, rest) =
             page.split_once(&begin).unwrap_or_else(|| panic!("the page lacks {begin}"));
         let (_, after) = rest.split_once(end).expect("the table has an end marker");

@@ -113,7 +113,8 @@ fn flags_without_effect_give_a_warning_with_the_reason() {
 fn old_names_have_the_effect_of_the_new_ones() {
     let mut renamed = 0;
     for flag in FLAGS {
-        let (name, value) = (flag.name, sample(flag));
+        let name = flag.name;
+        let value = sample(flag);
         let (now, conflict) = match flag.support {
             Support::Renamed { to } => {
                 assert_eq!(find(to).map(|flag| flag.kind), Some(flag.kind), "--{name}");

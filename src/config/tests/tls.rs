@@ -21,7 +21,8 @@ fn flags_of_kubeadm_are_read() {
         &[],
     );
     assert!(warnings.is_empty(), "{warnings:?}");
-    let (client, peer) = (config.tls.client, config.tls.peer);
+    let client = config.tls.client;
+    let peer = config.tls.peer;
     assert_eq!(client.cert_file.as_deref(), Some(Path::new("/c")));
     assert_eq!(client.key_file.as_deref(), Some(Path::new("/k")));
     assert_eq!(client.trusted_ca_file.as_deref(), Some(Path::new("/t")));

@@ -105,7 +105,8 @@ impl History {
     /// A copy of the history for readers, which shares the segments' memory. Call [`History::seal`] first.
     pub(crate) fn share(&self) -> Self {
         assert!(self.pending.data.is_empty(), "invariant: pending records are sealed first");
-        let (sealed, young) = (Arc::clone(&self.sealed), self.young.clone());
+        let sealed = Arc::clone(&self.sealed);
+        let young = self.young.clone();
         Self { sealed, young, pending: Pending::default(), ..*self }
     }
 
@@ -154,13 +155,15 @@ impl History {
         if self.pending.data.is_empty() {
             return;
         }
-        let (mut bytes, mut first) = (self.pending.data.len(), self.young.len());
+        let mut bytes = self.pending.data.len();
+        let mut first = self.young.len();
         while let Some(part) = first.checked_sub(1).map(|before| &self.young[before])
             && bytes < PIECE_BYTES
             && part.segment.blob.len() <= 2 * bytes + 256
             && self.pending.slots.last.revision - part.first.revision <= SPAN_MAX
         {
-            (bytes, first) = (bytes + part.segment.blob.len(), first - 1);
+            bytes += part.segment.blob.len();
+            first -= 1;
         }
         let last = self.pending.slots.last;
         let body = if first == self.young.len() && 2 * bytes > self.pending.data.capacity() {
@@ -278,7 +281,8 @@ impl<'a> Changes<'a> {
                 }
                 self.index += 1;
             }
-            (self.number, self.index) = (self.number + 1, 0);
+            self.number += 1;
+            self.index = 0;
         }
     }
 

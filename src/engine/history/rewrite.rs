@@ -51,7 +51,8 @@ impl Rewrite {
                 out.extend_from_slice(record);
                 self.slots.push(change.id, record.len());
             }
-            (self.next, self.read) = ((self.next.0 + 1, 0), 0);
+            self.next = (self.next.0 + 1, 0);
+            self.read = 0;
         }
         self.slots.finish(out);
         Ok(true)
@@ -69,9 +70,12 @@ pub(crate) fn worth_rewriting(
     (0..parts.len()).find_map(|first| {
         let rest = &parts[first..first + Rewrite::fitting(&parts[first..])];
         let count = rest.iter().take_while(|part| is_sparse(part) || is_small(part)).count();
-        let (mut sum, mut largest, mut most) = (0, 0, usize::from(is_sparse(&parts[first])));
+        let mut sum = 0;
+        let mut largest = 0;
+        let mut most = usize::from(is_sparse(&parts[first]));
         for (before, part) in rest[..count].iter().enumerate() {
-            (sum, largest) = (sum + part.live_bytes(), largest.max(part.live_bytes()));
+            sum += part.live_bytes();
+            largest = largest.max(part.live_bytes());
             if is_sparse(&parts[first]) && is_sparse(part) || before >= 3 && largest * 2 <= sum {
                 most = before + 1;
             }

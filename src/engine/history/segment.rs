@@ -56,13 +56,15 @@ impl<'a> Change<'a> {
         if input.u32()? != record_checksum(id, input.0) {
             return None;
         }
-        let (tag, key_bytes) = (input.varint()?, input.varint()?);
+        let tag = input.varint()?;
+        let key_bytes = input.varint()?;
         let mut previous = None;
         if tag & HAS_PREVIOUS != 0 {
             let revision = id.revision.checked_sub(input.varint()?)?;
             previous = Some(ChangeId { revision, sub: input.varint()?.try_into().ok()? });
         }
-        let (key, head) = (input.bytes(key_bytes)?, input.bytes(tag >> 2)?);
+        let key = input.bytes(key_bytes)?;
+        let head = input.bytes(tag >> 2)?;
         Some(Self { id, key, is_live: tag & IS_LIVE != 0, previous, head, value: input.0 })
     }
 }
@@ -126,7 +128,8 @@ impl<'a> Records<'a> {
     /// Verifies the checksum of record `index`, and returns the decoded change and the record's bytes.
     #[inline]
     pub(crate) fn read(&self, index: usize) -> Checked<(Change<'a>, &'a [u8])> {
-        let (id, range) = (self.id(index)?, self.range(index)?);
+        let id = self.id(index)?;
+        let range = self.range(index)?;
         let record = self.data.get(range.clone()).unwrap_or_default();
         let change = Change::decode(id, record).map(|change| (change, record));
         change.ok_or_else(|| self.damage(range.start, "the checksum of the record is wrong"))
@@ -136,7 +139,8 @@ impl<'a> Records<'a> {
     #[inline]
     pub(crate) fn read_next(&self, index: usize) -> Checked<(Change<'a>, &'a [u8])> {
         if let Some(file) = self.file {
-            let (record, slot) = (self.range(index)?, self.data.len() + index * SLOT_BYTES);
+            let record = self.range(index)?;
+            let slot = self.data.len() + index * SLOT_BYTES;
             file.read_ahead(record.start, record.end);
             if index.is_multiple_of(8192) {
                 file.request(slot..slot + 2 * 8192 * SLOT_BYTES);
@@ -176,8 +180,10 @@ impl<'a> Records<'a> {
             return Ok(if id > last { self.len() } else { 0 });
         }
         let density = self.density(last);
-        let (mut low, mut high) = (0, self.len());
-        let (mut guess, mut probes) = ((id.revision - self.base) as f64 * density, 0);
+        let mut low = 0;
+        let mut high = self.len();
+        let mut guess = (id.revision - self.base) as f64 * density;
+        let mut probes = 0;
         while low < high {
             let middle =
                 if probes < 8 { (guess as usize).clamp(low, high - 1) } else { (low + high) / 2 };
@@ -189,7 +195,8 @@ impl<'a> Records<'a> {
             let revisions = id.revision.wrapping_sub(found.revision).cast_signed() as f64;
             let subs =
                 if revisions == 0.0 { f64::from(id.sub) - f64::from(found.sub) } else { 0.0 };
-            (guess, probes) = (middle as f64 + 0.5 + revisions * density + subs, probes + 1);
+            guess = middle as f64 + 0.5 + revisions * density + subs;
+            probes += 1;
         }
         Ok(low)
     }
@@ -213,11 +220,13 @@ impl Segment {
         let first = ChangeId::first_of(base);
         let mut segment = Self { blob, count: count as usize, first, last: first };
         let records = segment.records();
-        let (first, last) = (records.id(0)?, records.id(records.len() - 1)?);
+        let first = records.id(0)?;
+        let last = records.id(records.len() - 1)?;
         if first.revision != base || last < first {
             return Err(invalid(&segment.blob));
         }
-        (segment.first, segment.last) = (first, last);
+        segment.first = first;
+        segment.last = last;
         Ok(segment)
     }
 
@@ -252,11 +261,13 @@ impl Slots {
     #[inline]
     pub(crate) fn push(&mut self, id: ChangeId, record_bytes: usize) {
         if self.slots.is_empty() {
-            (self.first, self.end) = (id, 0);
+            self.first = id;
+            self.end = 0;
         } else {
             assert!(id > self.last, "invariant: {id:?} is after {:?}", self.last);
         }
-        (self.last, self.end) = (id, self.end + record_bytes);
+        self.last = id;
+        self.end += record_bytes;
         let fit = |number: u64| u32::try_from(number).expect("invariant: a segment is bounded");
         let numbers = [fit(id.revision - self.first.revision), id.sub, fit(self.end as u64)];
         let mut slot = [0; SLOT_BYTES];

@@ -51,7 +51,8 @@ impl Index {
     /// The last key `k` of `run` for which `from..k` has no live key in the whole index. `None` if `run` has no such key.
     pub(super) fn last_dead<'a>(&self, run: &'a Run, from: &[u8]) -> Option<&'a [u8]> {
         let last = run.last_where(|node| {
-            let (mut low, mut high) = (0, node.len());
+            let mut low = 0;
+            let mut high = node.len();
             while low < high {
                 let middle = (low + high) / 2;
                 match self.count(from, Some(node.entry(middle).key)) {

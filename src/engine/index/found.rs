@@ -39,8 +39,8 @@ impl Found {
     #[inline]
     pub(super) fn get(&self, key: &[u8], hash: Hash) -> Option<Option<Entry<'_>>> {
         let found = &self.keys[self.hashes.iter().position(|other| *other == hash)?];
-        let (own, payload) =
-            (&self.bytes[found.key.clone()], &self.bytes[found.key.end..found.end]);
+        let own = &self.bytes[found.key.clone()];
+        let payload = &self.bytes[found.key.end..found.end];
         let entry = |(id, is_live, was_live)| Entry { key: own, id, is_live, was_live, payload };
         (own == key).then(|| found.entry.map(entry))
     }

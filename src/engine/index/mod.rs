@@ -56,7 +56,8 @@ impl Index {
     /// A copy for readers that shares the runs. Call [`Index::seal`] first.
     pub(crate) fn share(&self) -> Self {
         assert!(self.slots.is_empty(), "invariant: pending entries are sealed first");
-        let (runs, lineage) = (self.runs.clone(), Arc::clone(&self.lineage));
+        let runs = self.runs.clone();
+        let lineage = Arc::clone(&self.lineage);
         Self { runs, slots: Vec::new(), cells: Vec::new(), live: self.live, lineage, found: None }
     }
 
@@ -87,7 +88,8 @@ impl Index {
     /// Returns (the newest entry of `key` at or before the change `until`, if any; the key's position in the write buffer).
     #[inline]
     pub(crate) fn find(&self, key: &[u8], until: ChangeId) -> (Option<Entry<'_>>, usize) {
-        let (pending, position) = (self.pending(), self.position_of(key, until));
+        let pending = self.pending();
+        let position = self.position_of(key, until);
         let entry = (position < pending.len()).then(|| pending.entry(position));
         let entry = entry.filter(|entry| entry.key == key).or_else(|| {
             let hash = Hash::of(key);

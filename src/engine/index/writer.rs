@@ -25,7 +25,8 @@ const FAN_IN: usize = 4;
 /// How many of the newest runs to merge, or 0. `sizes` lists the oldest run first. Takes as many runs as possible, at least
 /// `FAN_IN`, such that the oldest has at most 3/8 of the others' total size. So a merge about quadruples a run's size.
 pub(crate) fn tier(sizes: impl DoubleEndedIterator<Item = u64>) -> usize {
-    let (mut newer, mut most) = (0, 0);
+    let mut newer = 0;
+    let mut most = 0;
     for (before, size) in sizes.rev().enumerate() {
         if before + 1 >= FAN_IN && size * 8 <= newer * 3 {
             most = before + 1;

@@ -44,7 +44,8 @@ pub(super) struct Builder {
 
 impl Builder {
     pub(super) fn new(filter_bytes: usize, folded: u64) -> Self {
-        let (oldest, filter) = (u64::MAX, vec![0; filter_bytes]);
+        let oldest = u64::MAX;
+        let filter = vec![0; filter_bytes];
         let footer =
             Footer { oldest, folded, filter_bytes: filter_bytes as u64, ..Footer::default() };
         Self { levels: vec![Level::default()], last_key: None, filter, hashes: Vec::new(), footer }
@@ -53,17 +54,20 @@ impl Builder {
     /// Adds the next entry, and appends complete nodes to `out`. `cell` is the encoded entry, if the caller already has it.
     #[inline(always)]
     pub(super) fn push(&mut self, entry: &Entry<'_>, cell: Option<&[u8]>, out: &mut Vec<u8>) {
-        let (Level { node, sums }, footer) = (&mut self.levels[0], &mut self.footer);
+        let Level { node, sums } = &mut self.levels[0];
+        let footer = &mut self.footer;
         let revision = entry.id.revision;
         let before = node.bytes();
         node.push(entry, cell);
         footer.entries += 1;
-        (footer.oldest, footer.newest) = (footer.oldest.min(revision), footer.newest.max(revision));
+        footer.oldest = footer.oldest.min(revision);
+        footer.newest = footer.newest.max(revision);
         if entry.weight() != 0 {
             footer.weighted += 1;
             footer.weight += entry.weight();
             sums.through += entry.weight();
-            (sums.oldest, sums.newest) = (sums.oldest.min(revision), sums.newest.max(revision));
+            sums.oldest = sums.oldest.min(revision);
+            sums.newest = sums.newest.max(revision);
         }
         if !self.filter.is_empty() {
             let hash = Hash::of(entry.key);
@@ -86,7 +90,8 @@ impl Builder {
             self.levels.push(Level::default());
         }
         let [own, parent, ..] = &mut self.levels[level..] else { unreachable!("it was added") };
-        let (mut first, sums) = (own.node.entry(0), std::mem::replace(&mut own.sums, Child::EMPTY));
+        let mut first = own.node.entry(0);
+        let sums = std::mem::replace(&mut own.sums, Child::EMPTY);
         if level == 0 {
             self.hashes.drain(..).for_each(|hash| hash.add_to(&mut self.filter));
             // The parent node needs only the shortest prefix of this leaf's first key that sorts after the previous leaf's last
@@ -101,8 +106,8 @@ impl Builder {
         }
         let total = &mut parent.sums;
         total.through += sums.through;
-        (total.oldest, total.newest) =
-            (total.oldest.min(sums.oldest), total.newest.max(sums.newest));
+        total.oldest = total.oldest.min(sums.oldest);
+        total.newest = total.newest.max(sums.newest);
         let mut payload = Vec::with_capacity(32);
         let through = total.through.cast_unsigned();
         put_numbers(&mut payload, &[self.footer.end, through, sums.oldest, sums.newest]);

@@ -69,7 +69,8 @@ impl<'a> RunCursor<'a> {
             let node;
             (node, self.next) = run.node(self.next);
             if !node.is_branch() {
-                (self.leaf, self.index) = (node, 0);
+                self.leaf = node;
+                self.index = 0;
                 return;
             }
         }

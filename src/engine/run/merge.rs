@@ -40,7 +40,9 @@ impl<'a> Scan<'a> {
     }
 
     fn next_leaf(&mut self, index: usize) -> Checked<()> {
-        (self.node, self.offset, self.index) = (Node::default(), self.next, index);
+        self.node = Node::default();
+        self.offset = self.next;
+        self.index = index;
         while let Some(run) = self.run.filter(|run| self.offset < run.end()) {
             let (node, next) = run.try_node(self.offset, Blob::verified)?;
             run.blob.read_ahead(self.offset, next);
@@ -179,7 +181,9 @@ impl Run {
     /// Verifies the whole run: its entries must be sorted, and encoding them again must give the same bytes.
     pub(crate) fn check(&self) -> Checked<()> {
         let mut builder = Builder::new(self.footer.filter_bytes as usize, self.footer.folded);
-        let (mut scan, mut out, mut offset) = (Scan::at(self, (0, 0))?, Vec::new(), 0);
+        let mut scan = Scan::at(self, (0, 0))?;
+        let mut out = Vec::new();
+        let mut offset = 0;
         let mut compare = |out: &mut Vec<u8>| {
             if self.blob.verified(offset..offset + out.len())? != &out[..] {
                 return Err(self.blob.damage(offset, "the nodes do not match the entries"));

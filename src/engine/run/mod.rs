@@ -54,7 +54,8 @@ impl Footer {
 
     fn decode(mut input: Input<'_>) -> Option<Self> {
         let [entries, weight, oldest, newest, folded, root, height] = input.numbers()?;
-        let ([end, filter_bytes, weighted], weight) = (input.numbers()?, weight.cast_signed());
+        let [end, filter_bytes, weighted] = input.numbers()?;
+        let weight = weight.cast_signed();
         Some(Self {
             entries,
             weight,

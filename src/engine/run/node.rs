@@ -58,10 +58,12 @@ impl<'a> Entry<'a> {
 
     #[inline(always)]
     fn decode(input: &mut Input<'a>) -> Option<Self> {
-        let (tag, key_bytes) = (input.varint()?, input.varint()?);
+        let tag = input.varint()?;
+        let key_bytes = input.varint()?;
         let key = input.bytes(key_bytes)?;
         let id = ChangeId { revision: input.varint()?, sub: input.varint()?.try_into().ok()? };
-        let (is_live, was_live) = (tag & IS_LIVE != 0, tag & WAS_LIVE != 0);
+        let is_live = tag & IS_LIVE != 0;
+        let was_live = tag & WAS_LIVE != 0;
         Some(Self { key, id, is_live, was_live, payload: input.bytes(tag >> 2)? })
     }
 }
@@ -284,7 +286,8 @@ mod tests {
     #[test]
     #[should_panic(expected = "damaged at offset 3: an invalid cell; ")]
     fn a_cell_that_changes_after_its_checksum_was_verified_is_damage() {
-        let (mut builder, mut bytes) = (NodeBuilder::default(), vec![0; 3]);
+        let mut builder = NodeBuilder::default();
+        let mut bytes = vec![0; 3];
         let id = ChangeId::default();
         builder.push(&Entry { key: b"k", id, is_live: true, was_live: false, payload: b"" }, None);
         builder.finish(false, &mut bytes);

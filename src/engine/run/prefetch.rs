@@ -65,7 +65,8 @@ impl<'r> Descent<'r, '_> {
         let run = self.runs.last().expect("invariant: a way with a height is in a run");
         let (branch, _) = run.node(self.offset);
         let offset = Child::of(&branch, branch.covering(self.key, ChangeId::MAX)).offset as usize;
-        (self.offset, self.height) = (offset, self.height - 1);
+        self.offset = offset;
+        self.height -= 1;
         match from {
             Residence::Disk if self.height == 0 => run.blob.request(offset..leaf_end(offset)),
             Residence::DiskUncached if self.height == 0 => {}
@@ -80,7 +81,8 @@ impl<'r> Descent<'r, '_> {
     /// Prepares an `O_DIRECT` read of the key's index leaf. `None` if the leaf is in the page cache. Also `None` for one in
     /// `ADMITTED_ONE_OF` uncached leaves, which is read into the page cache instead.
     fn read_if_missing(&self) -> Option<Read<'r>> {
-        let (blob, leaf) = (&self.runs.last()?.blob, self.offset..leaf_end(self.offset));
+        let blob = &self.runs.last()?.blob;
+        let leaf = self.offset..leaf_end(self.offset);
         let read = blob.read_if_missing(&leaf)?;
         MISSING_LEAVES.set((MISSING_LEAVES.get() + 1) % ADMITTED_ONE_OF);
         if MISSING_LEAVES.get() == 0 {
@@ -92,7 +94,8 @@ impl<'r> Descent<'r, '_> {
 
     /// Parses an index leaf from a copy of its pages. `None` if that is short or damaged: then the mapped file is read.
     fn leaf_in<'c>(&self, copy: &'c [u8]) -> Option<Node<'c>> {
-        let (blob, skipped) = (&self.runs.last()?.blob, self.offset % PAGE_BYTES);
+        let blob = &self.runs.last()?.blob;
+        let skipped = self.offset % PAGE_BYTES;
         let mut pages = (self.offset - skipped..).step_by(PAGE_BYTES).zip(copy.chunks(PAGE_BYTES));
         let leaf =
             pages.all(|(begin, page)| blob.is_intact(begin, page)).then(|| &copy[skipped..])?;
@@ -136,8 +139,9 @@ pub(crate) fn descend<'r, 'k>(
         open.retain_mut(|it| {
             let may_have = run.may_have(it.hash);
             if may_have {
-                (it.runs, it.offset, it.height) =
-                    (&runs[..=number], run.footer.root as usize, run.footer.height);
+                it.runs = &runs[..=number];
+                it.offset = run.footer.root as usize;
+                it.height = run.footer.height;
             }
             !may_have
         });

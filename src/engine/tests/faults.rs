@@ -14,8 +14,11 @@ const KEYS: usize = 30;
 
 /// Changes data and runs jobs until the power is cut. Returns the data of the last durable checkpoint and of the one under way.
 fn until_crash(disk: &MemoryDisk, rounds: usize) -> ([Model; 2], Vec<Kind>) {
-    let (mut engine, mut model, mut random) = (Engine::new(), Model::default(), Rng::with_seed(7));
-    let (mut durable, mut kinds) = (Model::default(), Vec::new());
+    let mut engine = Engine::new();
+    let mut model = Model::default();
+    let mut random = Rng::with_seed(7);
+    let mut durable = Model::default();
+    let mut kinds = Vec::new();
     for round in 0..rounds {
         (0..12).for_each(|_| model.change(&mut engine, &mut random, KEYS));
         model.compacted = if round % 3 == 2 { Some(model.revision - 5) } else { model.compacted };
@@ -28,7 +31,8 @@ fn until_crash(disk: &MemoryDisk, rounds: usize) -> ([Model; 2], Vec<Kind>) {
             engine.finish(done).unwrap();
             kinds.push(kind);
             if kind == Kind::Checkpoint {
-                (durable, wanted.checkpoint) = (model.clone(), false);
+                durable = model.clone();
+                wanted.checkpoint = false;
             }
         }
     }
@@ -74,11 +78,13 @@ fn a_power_cut_at_any_step_leaves_a_checkpoint() {
 
 #[test]
 fn a_power_cut_in_a_transfer_leaves_the_old_data_or_the_new() {
-    let (source, target) = (MemoryDisk::new(512), MemoryDisk::new(512));
+    let source = MemoryDisk::new(512);
+    let target = MemoryDisk::new(512);
     let models = [until_crash(&source, 3).0[0].clone(), until_crash(&target, 1).0[0].clone()];
     let snapshot = block_on(crate::open(&source)).unwrap().snapshot();
     for step in 0.. {
-        let (disk, mut export) = (target.copy(), Export::new(&snapshot));
+        let disk = target.copy();
+        let mut export = Export::new(&snapshot);
         disk.crash_at(step);
         let installed = block_on(poll_once(async {
             let mut import = Import::begin(disk.clone()).await.unwrap();
@@ -97,8 +103,11 @@ fn a_power_cut_in_a_transfer_leaves_the_old_data_or_the_new() {
 
 #[test]
 fn a_full_disk_loses_nothing() {
-    let (disk, random) = (MemoryDisk::new(512), &mut Rng::with_seed(3));
-    let (mut engine, mut model, mut refused) = (Engine::new(), Model::default(), 0);
+    let disk = MemoryDisk::new(512);
+    let random = &mut Rng::with_seed(3);
+    let mut engine = Engine::new();
+    let mut model = Model::default();
+    let mut refused = 0;
     for round in 0..60 {
         (0..10).for_each(|_| model.change(&mut engine, random, KEYS));
         model.compacted = Some(model.revision);
@@ -140,10 +149,12 @@ fn a_checkpoint_that_meets_a_full_disk_leaves_no_files() {
 
 #[test]
 fn a_flipped_bit_is_found_and_never_copied() {
-    let (disk, random) = (MemoryDisk::new(512), &mut Rng::with_seed(5));
+    let disk = MemoryDisk::new(512);
+    let random = &mut Rng::with_seed(5);
     let ([model, _], _) = until_crash(&disk, 5);
     for _ in 0..150 {
-        let (damaged, names) = (disk.copy(), disk.names());
+        let damaged = disk.copy();
+        let names = disk.names();
         let name = &names[random.usize(..names.len())];
         let bytes = disk.bytes(name);
         let body = u64::from_le_bytes(bytes[bytes.len() - 16..][..8].try_into().unwrap());
@@ -165,7 +176,8 @@ fn a_flipped_bit_is_found_and_never_copied() {
 fn a_value_that_was_read_before_is_verified_again() {
     let directory = tempfile::tempdir().unwrap();
     let disk = urd_wal::disk::plain::PlainDisk::open(directory.path()).unwrap();
-    let (mut engine, id) = (Engine::new(), crate::ChangeId::first_of(2));
+    let mut engine = Engine::new();
+    let id = crate::ChangeId::first_of(2);
     engine.put(engine.place(b"key").0, id, b"key", b"", b"a value");
     block_on(engine.settle(&disk, Wanted { checkpoint: true, ..Wanted::default() })).unwrap();
     assert_eq!(engine.change(id).unwrap().value, b"a value");
@@ -178,11 +190,13 @@ fn a_value_that_was_read_before_is_verified_again() {
 /// Another member may send any bytes with valid checksums.
 #[test]
 fn data_that_pass_the_check_can_be_read_and_merged() {
-    let (disk, random) = (MemoryDisk::new(512), &mut Rng::with_seed(9));
+    let disk = MemoryDisk::new(512);
+    let random = &mut Rng::with_seed(9);
     let ([model, _], _) = until_crash(&disk, 4);
     let rounds = std::env::var("URD_SEEDS").map_or(4, |seeds| seeds.parse().unwrap()) * 100;
     for _ in 0..rounds {
-        let (forged, names) = (disk.copy(), disk.names());
+        let forged = disk.copy();
+        let names = disk.names();
         let name = &names[random.usize(..names.len())];
         let bytes = disk.bytes(name);
         let trailer = &bytes[bytes.len() - 16..];

@@ -55,7 +55,8 @@ impl Model {
         }
         self.revision += if random.u16(..500) == 0 { 3 << 30 } else { 1 };
         for sub in 0..[1, 1, 1, 12][random.usize(..4)] {
-            let (id, key) = (ChangeId { revision: self.revision, sub }, key(random, keys));
+            let id = ChangeId { revision: self.revision, sub };
+            let key = key(random, keys);
             let versions = self.keys.entry(key.clone()).or_default();
             let (place, newest) = engine.place(&key);
             let expected = versions.last().filter(|(_, value)| value.is_some());
@@ -125,7 +126,8 @@ impl Model {
         kept.retain(|id| !expected.contains(id));
         let mut replaced = Replaced::new(old, new);
         while !reader.collect_replaced(&mut replaced, &mut 20_000) {}
-        let (mut changes, mut left) = (reader.changes(ChangeId::default()), Vec::new());
+        let mut changes = reader.changes(ChangeId::default());
+        let mut left = Vec::new();
         while changes.peek().is_some() {
             if !replaced.skip(&mut changes) {
                 left.extend(changes.next().map(|change| change.id));
@@ -178,9 +180,13 @@ fn finish(engine: &mut Engine, job: Job, disk: &impl Disk) {
 }
 
 fn run(seed: u64) {
-    let (mut random, disk) = (Rng::with_seed(seed), MemoryDisk::new(512));
-    let (random, keys) = (&mut random, [3, 40, 600][seed as usize % 3]);
-    let (mut engine, mut model, mut jobs) = (Engine::new(), Model::default(), Vec::new());
+    let mut random = Rng::with_seed(seed);
+    let disk = MemoryDisk::new(512);
+    let random = &mut random;
+    let keys = [3, 40, 600][seed as usize % 3];
+    let mut engine = Engine::new();
+    let mut model = Model::default();
+    let mut jobs = Vec::new();
     let mut held = (engine.publish(), model.clone());
     let mut earlier = engine.publish();
     for _ in 0..1500 {
@@ -188,7 +194,8 @@ fn run(seed: u64) {
         match random.u16(..400) {
             0..40 => drop(engine.publish()),
             40..80 => {
-                let (checkpoint, compacted) = (random.u8(..4) == 0, model.compacted);
+                let checkpoint = random.u8(..4) == 0;
+                let compacted = model.compacted;
                 jobs.extend(engine.next_job(Wanted { checkpoint, compacted, merges: true }));
             }
             80..120 if !jobs.is_empty() => {

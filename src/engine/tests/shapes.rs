@@ -12,7 +12,8 @@ fn key(number: u64) -> Vec<u8> {
 /// Makes the next revision. Without a value it is a deletion.
 fn write(engine: &mut Engine, revision: &mut u64, key: &[u8], value: Option<&[u8]>) {
     *revision += 1;
-    let (id, (place, _)) = (ChangeId::first_of(*revision), engine.place(key));
+    let id = ChangeId::first_of(*revision);
+    let (place, _) = engine.place(key);
     match value {
         Some(value) => engine.put(place, id, key, b"head", value),
         None => engine.delete(place, id, key),
@@ -28,7 +29,9 @@ fn defragment(engine: &mut Engine) {
 
 #[test]
 fn deleted_keys_are_skipped_and_counted_in_a_deep_tree() {
-    let (mut engine, mut revision, keys) = (Engine::new(), 0, 12_000);
+    let mut engine = Engine::new();
+    let mut revision = 0;
+    let keys = 12_000;
     (0..keys).for_each(|number| write(&mut engine, &mut revision, &key(number), Some(b"")));
     let is_kept = |number: &u64| [0, 700, 701, 9000].contains(number);
     for number in (0..keys).filter(|number| !is_kept(number)) {
@@ -40,7 +43,8 @@ fn deleted_keys_are_skipped_and_counted_in_a_deep_tree() {
         assert!(live.eq((0..keys).filter(is_kept).map(key)));
         for (until, expected) in [(5000, 4900), (keys, 11_800), (keys + 999, 10_900), (revision, 3)]
         {
-            let (mut count, range) = (Count::default(), (&key(100)[..], Some(&key(11_900)[..])));
+            let mut count = Count::default();
+            let range = (&key(100)[..], Some(&key(11_900)[..]));
             let until = ChangeId::last_of(until);
             let mut steps =
                 std::iter::repeat_with(|| engine.count_at(&mut count, range, until, &mut 500));
@@ -52,7 +56,9 @@ fn deleted_keys_are_skipped_and_counted_in_a_deep_tree() {
 
 #[test]
 fn a_count_at_an_old_revision_does_not_read_updates() {
-    let (mut engine, mut revision, keys) = (Engine::new(), 0, 4000);
+    let mut engine = Engine::new();
+    let mut revision = 0;
+    let keys = 4000;
     (0..3 * keys)
         .for_each(|number| write(&mut engine, &mut revision, &key(number % keys), Some(b"")));
     defragment(&mut engine);
@@ -63,7 +69,8 @@ fn a_count_at_an_old_revision_does_not_read_updates() {
 
 #[test]
 fn keys_may_be_longer_than_a_node_and_have_many_versions() {
-    let (mut engine, mut revision) = (Engine::new(), 0);
+    let mut engine = Engine::new();
+    let mut revision = 0;
     let long = |number: u8| [vec![b'x'; 70_000], vec![number]].concat();
     for number in 0..40 {
         write(&mut engine, &mut revision, &long(number % 10), Some(&[number]));
@@ -83,7 +90,8 @@ fn keys_may_be_longer_than_a_node_and_have_many_versions() {
 #[test]
 fn an_earlier_look_up_does_not_bring_back_a_key_whose_deletion_is_gone() {
     for is_adopted_first in [true, false] {
-        let (mut engine, mut revision) = (Engine::new(), 0);
+        let mut engine = Engine::new();
+        let mut revision = 0;
         write(&mut engine, &mut revision, b"a", Some(b"1"));
         let mut found = Some(engine.publish().look_up([&b"a"[..]].into_iter(), Residence::Disk));
         write(&mut engine, &mut revision, b"a", None);
@@ -99,7 +107,9 @@ fn an_earlier_look_up_does_not_bring_back_a_key_whose_deletion_is_gone() {
 
 #[test]
 fn a_checkpoint_whose_keys_are_all_gone_opens_again_and_again() {
-    let (disk, mut engine, mut revision) = (MemoryDisk::new(512), Engine::new(), 0);
+    let disk = MemoryDisk::new(512);
+    let mut engine = Engine::new();
+    let mut revision = 0;
     for (key, value) in [(b"a", Some(&b"1"[..])), (b"a", None)] {
         write(&mut engine, &mut revision, key, value);
         engine.publish();
@@ -122,7 +132,8 @@ fn leaves_that_are_not_cached_give_the_same_entries() {
     let directory = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap());
     let directory = directory.unwrap();
     let disk = urd_wal::disk::plain::PlainDisk::open(directory.path()).unwrap();
-    let (mut engine, mut revision) = (Engine::new(), 0);
+    let mut engine = Engine::new();
+    let mut revision = 0;
     // Some leaves are longer than a read.
     let key = |number| [key(number), vec![0; if number % 999 == 0 { 9000 } else { 0 }]].concat();
     (0..30_000).step_by(2).for_each(|it| write(&mut engine, &mut revision, &key(it), Some(b"")));

@@ -24,7 +24,8 @@ pub struct Window {
 impl Window {
     /// Whether `span`, a gapless part of the archive, may have changes within the revisions and times that are to be listed.
     pub fn overlaps(&self, span: &Span) -> bool {
-        let (begin, end) = (span.begin(), span.end());
+        let begin = span.begin();
+        let end = span.end();
         begin.revision < end.revision.min(*self.revisions.end())
             && begin.time <= *self.times.end()
             && !self.begins_after(end)
@@ -46,7 +47,8 @@ pub async fn for_each_change<D: Disk, B>(
 ) -> Result<Option<B>, RestoreError> {
     let (base, logs) = span.files_from(|base| window.begins_after(base));
     let mut restored = Restored::of_base(archive, &base, scratch).await?;
-    let (mut before, mut broken) = (restored.store.revision(), None);
+    let mut before = restored.store.revision();
+    let mut broken = None;
     let mut applied = |store: &Store, time: Time| {
         let first = Revision(before.0 + 1).max(*window.revisions.start());
         before = store.revision();

@@ -165,12 +165,14 @@ fn read_owner(directory: &Path) -> Result<Option<Owner>, Error> {
     if record.format > OWNER_FORMAT {
         return Err(Error::Newer { file: path, found: record.format });
     }
-    let (cluster, member) = (ClusterId(record.cluster_id), MemberId(record.member_id));
+    let cluster = ClusterId(record.cluster_id);
+    let member = MemberId(record.member_id);
     Ok(Some(Owner { cluster, member }))
 }
 
 fn write_owner(directory: &Path, owner: Owner) -> io::Result<()> {
-    let (cluster_id, member_id) = (owner.cluster.0, owner.member.0);
+    let cluster_id = owner.cluster.0;
+    let member_id = owner.member.0;
     let record = Record { format: OWNER_FORMAT, cluster_id, member_id };
     let new = directory.join(OWNER_NEW);
     let mut file = File::create(&new)?;

@@ -99,7 +99,8 @@ impl ChangeKey {
         let (main, rest) = key.split_first_chunk()?;
         let (separator, rest) = rest.split_first()?;
         let (sub, mark) = rest.split_first_chunk()?;
-        let (main, sub) = (i64::from_be_bytes(*main), i64::from_be_bytes(*sub));
+        let main = i64::from_be_bytes(*main);
+        let sub = i64::from_be_bytes(*sub);
         let is_deletion = mark == [Self::DELETION];
         let is_sound = *separator == Self::SEPARATOR && main >= 0 && sub >= 0;
         (is_sound && (is_deletion || mark.is_empty())).then_some(Self { main, sub, is_deletion })

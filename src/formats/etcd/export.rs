@@ -139,7 +139,8 @@ impl Plan {
     /// Turns the computed page sizes into the snapshot's encoder. Panics unless [`Plan::step`] has returned true.
     pub fn finish(self) -> Export {
         assert!(self.next_bucket == self.buckets.len(), "the snapshot is measured");
-        let (mut sources, mut buckets) = (Vec::new(), Vec::new());
+        let mut sources = Vec::new();
+        let mut buckets = Vec::new();
         for Measured { name, source, leaves } in self.buckets {
             sources.push(source);
             buckets.push(Bucket { name, leaves });

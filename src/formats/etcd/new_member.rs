@@ -87,7 +87,8 @@ fn is_free(directory: &Path) -> bool {
 }
 
 fn files(view: &View, raft: &RaftState, has_v2: bool, directory: &Path) -> io::Result<()> {
-    let (snap, wal) = (directory.join("member/snap"), directory.join("member/wal"));
+    let snap = directory.join("member/snap");
+    let wal = directory.join("member/wal");
     for folder in [&snap, &wal] {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     }
@@ -111,7 +112,8 @@ fn files(view: &View, raft: &RaftState, has_v2: bool, directory: &Path) -> io::R
 }
 
 fn database(view: &View, path: &Path) -> io::Result<()> {
-    let (mut file, mut bytes) = (create_private(path)?, 0);
+    let mut file = create_private(path)?;
+    let mut bytes = 0;
     for piece in Plan::new(view.clone()).without_own_buckets().into_pieces() {
         file.write_all(&piece)?;
         bytes += piece.len() as u64;
@@ -144,7 +146,8 @@ fn cluster(view: &View) -> Vec<Node> {
             });
         }
     }
-    let (removed, path) = (view.removed_members(), format!("{}/removed_members", v2::CLUSTER));
+    let removed = view.removed_members();
+    let path = format!("{}/removed_members", v2::CLUSTER);
     nodes.extend(removed.first().map(|_| directory(&path)));
     nodes
         .extend(removed.iter().map(|id| Node { dir: false, ..directory(&format!("{path}/{id}")) }));
@@ -180,7 +183,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let place = directory.path().join("etcd");
         fs::create_dir(&place).unwrap();
-        let (store, owner) = (Store::new(), Owner { member: 1, cluster: 1 });
+        let store = Store::new();
+        let owner = Owner { member: 1, cluster: 1 };
         write(&store.view(), owner, false, &place).unwrap();
         assert!(place.join("member/snap/db").exists());
         assert!(matches!(write(&store.view(), owner, false, &place), Err(Error::Taken(_))));

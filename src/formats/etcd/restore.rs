@@ -150,7 +150,8 @@ pub fn position(database: &Database, bump: u64) -> Result<Position, Error> {
     let mut compacted = compaction(database, meta::SCHEDULED_COMPACTION)?.max(finished_compaction);
     // The revision is at least the compacted one: the newest changes may be deletions that the compaction has removed.
     let mut revision = newest(database)?.max(Revision(1)).max(compacted.unwrap_or(Revision(1)));
-    let (index, term) = (number(meta::CONSISTENT_INDEX)?, number(meta::TERM)?);
+    let index = number(meta::CONSISTENT_INDEX)?;
+    let term = number(meta::TERM)?;
     if bump > 0 {
         let bumped = revision.0.checked_add_unsigned(bump);
         let bumped = bumped.filter(|it| it.cast_unsigned() <= RECEIVED_NUMBER_MAX);

@@ -22,7 +22,8 @@ use super::wal::message::{Entry, Position};
 /// # Panics
 /// If the entry does not follow the store's last one.
 pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Option<Entry> {
-    let (Position { index, term }, revision) = (position, store.revision());
+    let Position { index, term } = position;
+    let revision = store.revision();
     let outcomes = store.apply(Index(index), Term(term), batch);
     let has_changed_keys = store.revision() != revision;
     let accepted = batch.commands().iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok());
@@ -89,8 +90,10 @@ mod tests {
         let value = (0..200).map(|line| format!("this is line {line}\n"));
         let value = value.collect::<String>().into();
         let request = PutRequest { key: "a".into(), value, ..PutRequest::default() };
-        let (put, leased) = (request.clone(), PutRequest { lease: 7, ..request });
-        let (put, leased) = (Command::Put(put), Command::Put(leased));
+        let put = request.clone();
+        let leased = PutRequest { lease: 7, ..request };
+        let put = Command::Put(put);
+        let leased = Command::Put(leased);
         assert_eq!(translated(&[]), Some(None));
         assert_eq!(translated(&[&put.compressed().unwrap()]), Some(Some(put.clone())));
         assert_eq!(translated(&[&leased, &put]), Some(Some(put.clone())), "there is no lease");

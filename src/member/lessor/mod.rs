@@ -175,7 +175,8 @@ impl<A> Lessor<A> {
     pub(crate) fn apply_change(&mut self, now: Instant, change: LeaseChange) {
         match change {
             LeaseChange::Granted { id, ttl } => {
-                let (ttl, stored) = (seconds(ttl), Stored::Whole);
+                let ttl = seconds(ttl);
+                let stored = Stored::Whole;
                 let timed = Timed { ttl, expires: now + ttl, stored, timer: None, is_held: false };
                 self.leases.insert(id, timed);
                 self.set_timer(id, now);
@@ -236,7 +237,8 @@ impl<A> Lessor<A> {
         }
         self.renewed += 1;
         lease.expires = now + lease.ttl;
-        let (stored, ttl) = (lease.stored, whole_seconds(lease.ttl));
+        let stored = lease.stored;
+        let ttl = whole_seconds(lease.ttl);
         self.set_timer(id, now);
         if stored == Stored::Whole {
             self.responses.push((sender, Ok(Some(ttl))));
@@ -347,7 +349,8 @@ impl<A> Lessor<A> {
     /// Selects the TTL checkpoints for the next entry. Those that clear a stored TTL come first, because renewals wait for them.
     /// Returns the ids of the cleared leases, and all selected checkpoints.
     fn next_checkpoints(&mut self, now: Instant) -> (Vec<LeaseId>, Vec<LeaseCheckpoint>) {
-        let (mut cleared, mut checkpoints) = (Vec::new(), Vec::new());
+        let mut cleared = Vec::new();
+        let mut checkpoints = Vec::new();
         while checkpoints.len() < limits::LEASE_CHECKPOINTS_PER_ENTRY {
             if let Some(id) = self.clear.pop_front() {
                 if let Some(lease) = self.leases.get_mut(&id)
@@ -373,7 +376,8 @@ impl<A> Lessor<A> {
     }
 
     fn next_expired(&mut self, now: Instant, view: &View) -> Vec<LeaseId> {
-        let (mut expired, mut keys) = (Vec::new(), 0);
+        let mut expired = Vec::new();
+        let mut keys = 0;
         while expired.len() < limits::LEASES_PER_EXPIRY && keys < limits::LEASE_KEYS_PER_EXPIRY {
             let Some(id) = self.expired.pop_front() else { break };
             // Check the expiry again: the lease may have been revoked, and even granted anew, since its timer fired.

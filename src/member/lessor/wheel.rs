@@ -113,18 +113,21 @@ impl<T> Wheel<T> {
         let last = std::mem::replace(&mut self.node(ring).previous, at);
         self.node(last).next = at;
         let node = self.node(at);
-        (node.previous, node.next) = (last, ring);
+        node.previous = last;
+        node.next = ring;
     }
 
     fn unlink(&mut self, at: u32) {
-        let (previous, next) = (self.node(at).previous, self.node(at).next);
+        let previous = self.node(at).previous;
+        let next = self.node(at).next;
         self.node(previous).next = next;
         self.node(next).previous = previous;
     }
 
     /// Moves all timers of one slot to the end of the list `REACHED`, which `advance` works through. `ring` is the slot's head.
     fn append_ring(&mut self, ring: u32) {
-        let (first, last) = (self.node(ring).next, self.node(ring).previous);
+        let first = self.node(ring).next;
+        let last = self.node(ring).previous;
         if first == ring {
             return;
         }
@@ -193,7 +196,8 @@ mod tests {
         const TIMERS: u32 = 1000;
         let mut wheel = Wheel::new(0);
         let timers: Vec<Timer> = (0..TIMERS).map(|item| wheel.insert(5000, item)).collect();
-        let (mut found, mut steps) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut steps = 0;
         loop {
             let before = found.len();
             let more = wheel.advance(5000, 10, &mut found);

@@ -135,7 +135,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             // the snapshot's index. The next log write makes that restart durable.
             log.restart(checkpoint.0);
         }
-        let (entries, last) = (log.entries(), log.last_index());
+        let entries = log.entries();
+        let last = log.last_index();
         if options.force_new_cluster {
             hard_state.commit = hard_state.commit.max(last);
         }
@@ -146,7 +147,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let mut changes = ClusterChanges::default();
         changes.append(&window.after(store.applied().0));
         let (stage, conf_state) = removal::at_start(options.member, &store);
-        let (writer, committed) = (LogWriter::new(log, &hard_state), Index(hard_state.commit));
+        let writer = LogWriter::new(log, &hard_state);
+        let committed = Index(hard_state.commit);
         window.set_initial_state(hard_state, conf_state);
         let config = options.raft_config(store.applied().0);
         let node =
@@ -303,7 +305,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let mut ready = self.node.raw.ready();
         let mut messages = ready.take_messages();
         unanswered::mark(&self.node, &mut messages);
-        let (snapshot, applied) = (ready.snapshot().get_metadata().index, self.applied());
+        let snapshot = ready.snapshot().get_metadata().index;
+        let applied = self.applied();
         assert!(
             snapshot == 0 || snapshot == applied.0,
             "invariant: raft-rs has installed snapshot {snapshot}, but the store is at {applied}"
@@ -345,7 +348,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             }
             self.reads.confirm(&state.request_ctx, index);
         }
-        let (number, persisted) = (ready.number(), ready.take_persisted_messages());
+        let number = ready.number();
+        let persisted = ready.take_persisted_messages();
         self.node.raw.advance_append_async(ready);
         if self.writer.is_idle() && output.write.is_none() {
             assert!(held.is_empty(), "invariant: held messages wait for a write in flight");
@@ -386,7 +390,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let has_changed = self.state.publish();
         self.changes.forget_marks(self.published().applied());
         if has_changed && !self.node.is_alone() {
-            let (applied, term) = (self.published().applied(), self.published().term());
+            let applied = self.published().applied();
+            let term = self.published().term();
             let conf_state = conf_state::of_members(self.members());
             self.node.raw.mut_store().set_snapshot(applied.0, term.0, conf_state);
         }

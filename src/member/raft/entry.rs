@@ -87,7 +87,8 @@ pub fn decode(index: u64, payload: impl Into<Bytes>) -> Result<Entry, MalformedR
     if payload.len() < HEAD_BYTES {
         return Err(malformed("its head is incomplete"));
     }
-    let (term, kind) = (payload.get_u64_le(), payload.get_u8());
+    let term = payload.get_u64_le();
+    let kind = payload.get_u8();
     if term > NUMBER_MAX {
         return Err(malformed("term out of range"));
     }
@@ -140,7 +141,8 @@ pub async fn write_log<D: Disk>(
     let numbered = (base + 1..).zip(payloads);
     let records: Vec<_> =
         numbered.map(|(index, &payload)| urd_wal::Entry { index, payload }).collect();
-    let (mut rest, bytes_max) = (&records[..], WRITE_BYTES.min(log.append_bytes_max()));
+    let mut rest = &records[..];
+    let bytes_max = WRITE_BYTES.min(log.append_bytes_max());
     loop {
         let mut bytes = 0;
         let fitting = rest.iter().take_while(|record| {

@@ -228,7 +228,8 @@ mod tests {
             of.push(LEARNER);
             let others = (2..=voters).map(|id| if id <= voters - down { LONG } else { None });
             let connected: Vec<_> = others.chain([LONG]).collect();
-            let (last, learner) = (voters as u64, voters as u64 + 1);
+            let last = voters as u64;
+            let learner = voters as u64 + 1;
             // If all are connected, remove an unknown id. These rules allow that; the table of members rejects it.
             let dead = if down == 0 { 99 } else { last };
             let changes = [add(false), add(true), remove(1), remove(dead), promote(learner)];
@@ -239,7 +240,8 @@ mod tests {
 
     #[test]
     fn a_member_is_added_if_a_quorum_has_started_and_is_connected() {
-        let (voter, learner) = (add(false), add(true));
+        let voter = add(false);
+        let learner = add(true);
         assert_eq!(check(&[VOTER], &[], &voter), Ok(()), "the second member");
         assert_eq!(check(&[VOTER, UNSTARTED], &[None], &voter), NOT_ENOUGH);
         assert_eq!(check(&[VOTER, UNSTARTED], &[None], &learner), UNHEALTHY);

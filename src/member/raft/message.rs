@@ -187,7 +187,8 @@ mod tests {
     /// Appends entries with these indexes and terms after entry 7 of term 3.
     fn append(entries: &[(u64, u64)]) -> Message {
         let mut append = message(MessageType::MsgAppend);
-        (append.index, append.log_term) = (7, 3);
+        append.index = 7;
+        append.log_term = 3;
         let entry = |&(index, term): &(u64, u64)| Entry { index, term, ..Entry::default() };
         append.set_entries(entries.iter().map(entry).collect());
         append
@@ -196,7 +197,8 @@ mod tests {
     fn snapshot(index: u64, term: u64, conf: ConfState) -> Message {
         let mut message = message(MessageType::MsgSnapshot);
         let metadata = message.mut_snapshot().mut_metadata();
-        (metadata.index, metadata.term) = (index, term);
+        metadata.index = index;
+        metadata.term = term;
         metadata.set_conf_state(conf);
         message
     }
@@ -229,7 +231,8 @@ mod tests {
         }
         // The first entry of an empty log.
         let mut first = append(&[(1, 1)]);
-        (first.index, first.log_term) = (0, 0);
+        first.index = 0;
+        first.log_term = 0;
         assert!(decoded(&first).is_ok());
         for message_type in [
             MessageType::MsgAppendResponse,

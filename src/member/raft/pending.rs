@@ -90,7 +90,9 @@ impl<P> Pending<P> {
     /// A new id for the next proposal.
     pub(super) fn next_id(&mut self) -> ProposalId {
         self.last_sequence += 1;
-        let (member, start_id, sequence) = (self.member, self.start_id, self.last_sequence);
+        let member = self.member;
+        let start_id = self.start_id;
+        let sequence = self.last_sequence;
         ProposalId { member, start_id, sequence }
     }
 

@@ -167,7 +167,8 @@ fn an_election_begins_after_the_timeout_that_was_set() {
 fn messages_of_an_earlier_leadership_stay_queued() {
     let mut leader = Member::leader();
     leader.node.propose(Vec::new(), b"data".to_vec()).unwrap();
-    let (appends, term) = (leader.queued(MessageType::MsgAppend), leader.node.raft.term + 1);
+    let appends = leader.queued(MessageType::MsgAppend);
+    let term = leader.node.raft.term + 1;
     assert!(appends > 0);
     leader.node.step(Message { term, ..response(MessageType::MsgHeartbeat) }).unwrap();
     assert_eq!(leader.node.raft.state, StateRole::Follower);
@@ -261,7 +262,8 @@ fn a_snapshot_is_installed_unless_this_member_has_its_entry_or_is_not_in_its_con
 fn snapshot((index, term): (u64, u64), conf: ConfState) -> Message {
     let mut message = Message { term: 3, ..response(MessageType::MsgSnapshot) };
     let metadata = message.mut_snapshot().mut_metadata();
-    (metadata.index, metadata.term) = (index, term);
+    metadata.index = index;
+    metadata.term = term;
     metadata.set_conf_state(conf);
     message
 }

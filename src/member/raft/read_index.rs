@@ -37,7 +37,8 @@ struct Unconfirmed<R> {
 impl<R> ReadIndex<R> {
     /// An empty queue of reads. `start_id` must differ at each start of this member. `floor` is the commit index at the start.
     pub(super) fn new(member: MemberId, start_id: u64, floor: Index) -> Self {
-        let (requests, confirmed) = (VecDeque::new(), VecDeque::new());
+        let requests = VecDeque::new();
+        let confirmed = VecDeque::new();
         Self { member, start_id, floor, last_sequence: 0, requests, confirmed }
     }
 

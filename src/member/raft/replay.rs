@@ -56,7 +56,8 @@ pub fn hard_state<D: ReadDisk>(
     store: &Store,
 ) -> Result<HardState, Fatal> {
     let mut hard_state = recorded.map(entry::decode_hard_state).transpose()?.unwrap_or_default();
-    let (first, last) = (entries.first(), entries.last());
+    let first = entries.first();
+    let last = entries.last();
     let gap = |what, found| Fatal::Gap { first, last, what, found };
     let applied = store.applied().0;
     // Part of the log is lost if it has no hard state although the store has applied entries, or begins after `applied + 1`.
@@ -113,10 +114,13 @@ pub(super) fn replay<D: ReadDisk>(
     store: &mut Store,
     mut take: impl FnMut(&mut Store, Entry) -> Result<(), Fatal>,
 ) -> Result<(), Fatal> {
-    let (view, first) = (store.view(), store.applied().0 + 1);
+    let view = store.view();
+    let first = store.applied().0 + 1;
     view.expect_scattered_reads(true);
     store.engine().request_filters();
-    let (mut requested, mut next, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut requested = Vec::new();
+    let mut next = Vec::new();
+    let mut bytes = 0;
     let mut advance = |next: Vec<Entry>| {
         let lot = std::mem::replace(&mut requested, next);
         let request = || request_pages(&view, &requested);
@@ -152,7 +156,8 @@ fn request_pages(view: &View, entries: &[Entry]) {
 
 /// Applies one committed entry.
 pub(super) fn apply(store: &mut Store, entry: Entry) -> Result<(), Fatal> {
-    let (index, term) = (Index(entry.index), Term(entry.term));
+    let index = Index(entry.index);
+    let term = Term(entry.term);
     let batch = decode_next(store, entry)?;
     store.apply(index, term, &batch);
     Ok(())
@@ -220,7 +225,8 @@ pub(super) fn observe_applied<D: ReadDisk>(
         return Ok(());
     }
     for_each_entry(entries, needed.max(entries.first()), applied, |entry| {
-        let (index, term) = (Index(entry.index), Term(entry.term));
+        let index = Index(entry.index);
+        let term = Term(entry.term);
         let revision = (index == store.applied()).then(|| store.revision());
         observer.applied(index, term, revision, proposal(&entry), batch_bytes(entry.clone()));
         Ok(())

@@ -87,7 +87,8 @@ mod tests {
         let mut store = Store::new();
         store.bootstrap(&[1, 2, 3].map(|id| Member { id, ..Member::default() }));
         let due = |versions: [Option<u8>; 3]| {
-            let (mut upgrade, now) = (Upgrade::new(Duration::ZERO), Instant::now());
+            let mut upgrade = Upgrade::new(Duration::ZERO);
+            let now = Instant::now();
             let highest = |id: MemberId| versions[id.0 as usize - 1].map(Version);
             upgrade.due(now, store.members(), highest);
             upgrade.due(now, store.members(), highest)
@@ -106,7 +107,8 @@ mod tests {
     #[test]
     fn the_version_is_raised_once_all_members_have_understood_it_for_a_while() {
         let mut upgrade = Upgrade::new(Duration::from_secs(5));
-        let (mut store, start) = (store(), Instant::now());
+        let mut store = store();
+        let start = Instant::now();
         let mut due = |store: &Store, seconds: u64, versions: [Option<u8>; 3]| {
             let highest = |id: MemberId| versions[id.0 as usize - 1].map(Version);
             upgrade.due(start + Duration::from_secs(seconds), store.members(), highest)

@@ -94,7 +94,8 @@ impl Window {
 
     /// Sets the snapshot that raft-rs announces to a follower that needs entries from before the window.
     pub(super) fn set_snapshot(&mut self, index: u64, term: u64, conf_state: ConfState) {
-        (self.snapshot.index, self.snapshot.term) = (index, term);
+        self.snapshot.index = index;
+        self.snapshot.term = term;
         self.snapshot.set_conf_state(conf_state);
     }
 
@@ -139,7 +140,8 @@ impl Storage for Window {
         if low >= high {
             return Ok(Vec::new());
         }
-        let (first, last) = (self.position(low)?, self.position(high - 1)?);
+        let first = self.position(low)?;
+        let last = self.position(high - 1)?;
         let mut bytes_left = max_size.into().unwrap_or(u64::MAX);
         let mut entries = Vec::new();
         for entry in self.entries.range(first..=last) {

@@ -70,7 +70,8 @@ impl LogState {
             Self::Sound { .. } | Self::Lost { .. } => None,
             Self::Partial { tail, .. } => Some(tail.clone()),
             Self::Renewed => {
-                let (term, commit) = (store.term.0, store.index.0);
+                let term = store.term.0;
+                let commit = store.index.0;
                 let hard_state = HardState { term, commit, ..HardState::default() };
                 Some(Tail::new(commit, Vec::new(), hard_state))
             }
@@ -115,7 +116,8 @@ pub(super) async fn examine<D: Disk>(files: &Files<D>) -> Result<(Findings, Piec
     if Marker::find(&files.store).await? == Some(Marker::Replace) {
         let damage =
             "this member's data are marked to be replaced (the file repair.replace)".to_owned();
-        let (store, log) = (Err(damage.clone()), LogState::Lost { damage });
+        let store = Err(damage.clone());
+        let log = LogState::Lost { damage };
         return Ok((Findings { store, log, lost_revision: None }, Pieces::default()));
     }
     let store = examine_store(&files.store).await?;

@@ -78,7 +78,8 @@ impl<D: Disk> Repair<D> {
     /// Begins a repair: reads all files to find the damage.
     pub async fn begin(files: Files<D>) -> Result<Self, Setback> {
         let (findings, pieces) = findings::examine(&files).await?;
-        let (pieces, replacements) = (Rc::new(pieces), Replacements::new());
+        let pieces = Rc::new(pieces);
+        let replacements = Replacements::new();
         Ok(Self { files, findings, pieces, missing: None, replacements })
     }
 

@@ -39,7 +39,9 @@ impl Wanted {
     pub(crate) fn decode(mut bytes: &[u8]) -> Option<(MemberId, Self)> {
         let kind = bytes.try_get_u8().ok()?;
         let mut number = || bytes.try_get_u64_le().ok();
-        let (from, one, other) = (number()?, number()?, number()?);
+        let from = number()?;
+        let one = number()?;
+        let other = number()?;
         let wanted = match kind {
             0 => Self::Change(ChangeId { revision: one, sub: other.try_into().ok()? }),
             1 => Self::EntryBefore { index: Index(one), term: Term(other) },

@@ -57,7 +57,8 @@ impl Orders {
 
     /// Sends the snapshots that members under repair have requested, each once the raft index offered for it is published here.
     pub(crate) fn send<W: World>(&mut self, world: &W, driver: &mut MemberDriver<W::Disk>) {
-        let (applied, term) = (driver.published().applied(), driver.node().term());
+        let applied = driver.published().applied();
+        let term = driver.node().term();
         let is_over = |_: &MemberId, it: &mut Offer| it.index <= applied || it.term != term;
         for (to, offer) in self.0.extract_if(.., is_over) {
             if offer.index <= applied {

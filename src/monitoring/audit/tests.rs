@@ -21,7 +21,9 @@ use super::{AuditLog, Status, line};
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn header() -> Option<pb::ResponseHeader> {
-    let (cluster_id, member_id, raft_term) = (u64::MAX, u64::MAX, u64::MAX);
+    let cluster_id = u64::MAX;
+    let member_id = u64::MAX;
+    let raft_term = u64::MAX;
     Some(pb::ResponseHeader { cluster_id, member_id, revision: i64::MAX, raft_term })
 }
 

@@ -48,7 +48,8 @@ impl Writer {
 
     pub(super) fn run(mut self, queue: &Queue<Record>) {
         loop {
-            let (mut records, mut bytes) = (Vec::new(), 0);
+            let mut records = Vec::new();
+            let mut bytes = 0;
             if queue.wait() {
                 // Let records accumulate, so that a busy shard seldom has to wake the writer thread.
                 queue.pause(GATHER, usize::MAX);

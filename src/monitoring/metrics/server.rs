@@ -90,7 +90,8 @@ impl Server {
         let name = "etcd_debugging_server_alarms";
         page.head(name, "Raised alarms, by type and by the member that caused them.", "gauge");
         for alarm in published.view.alarms(AlarmType::None) {
-            let (member, kind) = (format!("{:x}", alarm.member_id), alarm.alarm().as_str_name());
+            let member = format!("{:x}", alarm.member_id);
+            let kind = alarm.alarm().as_str_name();
             page.series(name, &[("alarm_type", &kind), ("server_id", &member)], 1);
         }
     }

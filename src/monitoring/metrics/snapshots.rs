@@ -42,7 +42,8 @@ impl Default for Snapshots {
 impl Metrics {
     /// Records that a client has begun to download a snapshot. Returns the number to pass to [`Metrics::snapshot_ended`].
     pub fn snapshot_begun(&self) -> u64 {
-        let (number, now) = (self.snapshots.begun.fetch_add(1, Relaxed), Instant::now());
+        let number = self.snapshots.begun.fetch_add(1, Relaxed);
+        let now = Instant::now();
         self.change(|under_way| {
             under_way.insert(number, now);
         });

@@ -49,13 +49,16 @@ impl Counts {
     /// Interpolates within a bucket, as Prometheus does. `None` without new samples.
     fn quantile_since(&self, before: &Self, part: f64) -> Option<f32> {
         let all = self.all.checked_sub(before.all).filter(|all| *all > 0)?;
-        let (mut rank, mut lower) = (all as f64 * part, 0.0);
+        let mut rank = all as f64 * part;
+        let mut lower = 0.0;
         for ((now, earlier), bound) in self.buckets.iter().zip(before.buckets).zip(BOUNDS) {
-            let (count, upper) = (now.saturating_sub(earlier) as f64, bound.as_secs_f32());
+            let count = now.saturating_sub(earlier) as f64;
+            let upper = bound.as_secs_f32();
             if count >= rank {
                 return Some(lower + (upper - lower) * (rank / count) as f32);
             }
-            (rank, lower) = (rank - count, upper);
+            rank -= count;
+            lower = upper;
         }
         Some(lower)
     }

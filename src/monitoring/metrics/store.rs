@@ -112,7 +112,9 @@ impl Store {
     }
 
     pub(super) fn show(&self, page: &mut Page, published: &Published) {
-        let (sizes, view, counts) = (&published.sizes, &published.view, &self.counts);
+        let sizes = &published.sizes;
+        let view = &published.view;
+        let counts = &self.counts;
         page.gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of the store.", sizes.bytes);
         let used = sizes.bytes_in_use;
         let help = "Bytes of the data that are kept.";

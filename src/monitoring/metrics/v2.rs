@@ -9,7 +9,8 @@ use super::page::Page;
 
 pub(super) fn show(page: &mut Page, tally: &Tally, published: &Published) {
     let counts = published.view.v2_statistics();
-    let (found, not_found) = (tally.gets.load(Relaxed), tally.gets_failed.load(Relaxed));
+    let found = tally.gets.load(Relaxed);
+    let not_found = tally.gets_failed.load(Relaxed);
     let name = "etcd_debugging_store_reads_total";
     page.head(name, "Reads of v2 keys, failed ones included.", "counter");
     page.series(name, &[("action", &"get")], found + not_found);

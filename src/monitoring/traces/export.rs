@@ -125,7 +125,8 @@ impl Collector {
             queue.take(&mut calls);
             let mut calls = calls.into_iter();
             while calls.len() > 0 {
-                let (before, mut spans) = (calls.len(), Vec::new());
+                let before = calls.len();
+                let mut spans = Vec::new();
                 while spans.len() < BATCH_MAX
                     && let Some(call) = calls.next()
                 {

@@ -163,7 +163,8 @@ impl<S: Service> Shared<S> {
         self.control.enter(Phase::Http1Busy, self.connections.tick());
         match request {
             Ok(request) => {
-                let (service, client) = (&self.service, &self.client);
+                let service = &self.service;
+                let client = &self.client;
                 let backlog = Rc::new(OneAtATime);
                 gateway::serve(service, settings, client, backlog, &self.connections, request).await
             }
@@ -198,7 +199,8 @@ async fn whole(
     // The request body so far; `None` once the request is refused under memory pressure. The rest is then read and discarded,
     // because a client that is still sending would otherwise miss the error response.
     let mut kept = Some(BytesMut::new());
-    let (mut held, mut bytes) = (Held::new(Arc::clone(memory)), 0);
+    let mut held = Held::new(Arc::clone(memory));
+    let mut bytes = 0;
     while let Some(frame) = body.frame().await {
         let unreadable = |_| plain(StatusCode::BAD_REQUEST, "the request body cannot be read\n");
         let Ok(data) = frame.map_err(unreadable)?.into_data() else { continue };

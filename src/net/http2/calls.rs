@@ -149,7 +149,8 @@ impl Calls {
         message: Bytes,
     ) -> Call {
         if let Some(stream) = self.session.borrow_mut().streams.get_mut(key) {
-            let (statistics, client) = (self.connections.statistics(), stream.call.client);
+            let statistics = self.connections.statistics();
+            let client = stream.call.client;
             stream.call.handed = true;
             stream.call.method = Some(method);
             stream.call.start = statistics.call_started(method, client, message.len());

@@ -314,7 +314,8 @@ impl<S: Service> Connection<S> {
             }
             // A call with a request stream goes to the service at once, before its messages arrive.
             Some(Target::Call(method, metadata)) if method.streams_requests() => {
-                let (method, metadata) = (*method, std::mem::take(metadata));
+                let method = *method;
+                let metadata = std::mem::take(metadata);
                 stream.request.target = None;
                 drop(session);
                 if let Some(timeout) = timeout {
@@ -419,7 +420,8 @@ impl<S: Service> Connection<S> {
         let calls = Rc::clone(&self.calls);
         let is_head = parts.method == HttpMethod::HEAD;
         let request = Request::from_parts(parts, body);
-        let (service, connections) = (Rc::clone(&self.service), Rc::clone(&self.connections));
+        let service = Rc::clone(&self.service);
+        let connections = Rc::clone(&self.connections);
         let scope = self.scope;
         runtime::spawn_local(async move {
             let response =
@@ -512,7 +514,8 @@ async fn serve_http<S: Service>(
     request: Request<Body>,
 ) -> Response<Body> {
     let client = calls.client();
-    let (method, path) = (request.method(), request.uri().path());
+    let method = request.method();
+    let path = request.uri().path();
     if let Some(settings) = gateway::find(&**service, scope, method, path) {
         let backlog = Rc::clone(calls);
         return gateway::serve(service, settings, client, backlog, connections, request).await;

@@ -135,7 +135,8 @@ impl Probe {
         let Some(stream) = self.session.streams.get_mut(key) else { return };
         match &stream.request.target {
             Some(Target::Refused(http, status)) => {
-                let (http, status) = (*http, status.clone());
+                let http = *http;
+                let status = status.clone();
                 stream.request.target = None;
                 self.session.respond_status(key, http, &status);
                 self.session.release(key);

@@ -58,7 +58,9 @@ fn frames(mut bytes: &[u8]) -> Vec<(u8, u8, u32, Vec<u8>)> {
     let mut frames = Vec::new();
     while bytes.len() >= 9 {
         let length = usize::try_from(bytes.get_uint(3)).unwrap();
-        let (kind, flags, stream) = (bytes.get_u8(), bytes.get_u8(), bytes.get_u32());
+        let kind = bytes.get_u8();
+        let flags = bytes.get_u8();
+        let stream = bytes.get_u32();
         let payload = bytes[..length.min(bytes.len())].to_vec();
         bytes.advance(payload.len());
         frames.push((kind, flags, stream, payload));
@@ -140,8 +142,11 @@ fn pings_that_measure_the_bandwidth_are_allowed() {
             write(&mut raw, &preface()).await;
             write(&mut raw, &call(1, path, message.as_bytes())).await;
             let ping = raw_frame(PING, 0, 0, b"12345678");
-            let (mut received, mut bytes) = (Vec::new(), vec![0; 65_536]);
-            let (mut data, mut pings, mut is_pinging) = (0, 0, false);
+            let mut received = Vec::new();
+            let mut bytes = vec![0; 65_536];
+            let mut data = 0;
+            let mut pings = 0;
+            let mut is_pinging = false;
             loop {
                 let count = raw.read(&mut bytes).await.unwrap();
                 assert!(count > 0, "closed after {data} bytes and {pings} pings");
@@ -316,7 +321,8 @@ fn a_connection_reads_on_after_its_buffer_was_full() {
             }
             answering.await;
             client.set_nonblocking(true).unwrap();
-            let (mut received, mut bytes) = (Vec::new(), vec![0; 65536]);
+            let mut received = Vec::new();
+            let mut bytes = vec![0; 65536];
             let acknowledges = raw_frame(PING, ACK, 0, &[3; 8]);
             while !received.windows(acknowledges.len()).any(|part| part == acknowledges) {
                 match client.read(&mut bytes) {

@@ -25,7 +25,8 @@ fn with_tls<F: Future<Output = ()>>(
 fn server_and_client() -> (Arc<Identity>, Arc<ClientConfig>) {
     let directory = tempfile::tempdir().unwrap();
     let made = self_signed(&["127.0.0.1"], 1).unwrap();
-    let (certificate, key) = (directory.path().join("cert"), directory.path().join("key"));
+    let certificate = directory.path().join("cert");
+    let key = directory.path().join("key");
     std::fs::write(&certificate, made.certificate).unwrap();
     std::fs::write(&key, made.key).unwrap();
     let server = Settings {
@@ -126,7 +127,8 @@ fn only_metrics_addresses_check_the_address_in_a_certificate() {
         };
         Identity::load(&settings).unwrap()
     };
-    let (own, other) = (load("127.0.0.1", false).client(), load("127.0.0.2", false).client());
+    let own = load("127.0.0.1", false).client();
+    let other = load("127.0.0.2", false).client();
     for (scope, skips, accepts_other) in [
         (Scope::Clients, false, true),
         (Scope::Metrics, false, false),
@@ -156,7 +158,8 @@ fn many_handshakes_at_once_all_succeed() {
     with_tls(Options::default(), |server, config| async move {
         let clients: Vec<_> = (0..CLIENTS)
             .map(|_| {
-                let (server, config) = (Rc::clone(&server), Arc::clone(&config));
+                let server = Rc::clone(&server);
+                let config = Arc::clone(&config);
                 runtime::spawn_local(async move {
                     let mut stream = server.encrypted(config).await;
                     stream

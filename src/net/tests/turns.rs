@@ -17,7 +17,9 @@ fn read_frame(stream: &mut impl Read) -> (u8, u8, u32) {
     let mut head = [0; 9];
     stream.read_exact(&mut head).unwrap();
     let mut head = &head[..];
-    let (length, kind, flags) = (head.get_uint(3), head.get_u8(), head.get_u8());
+    let length = head.get_uint(3);
+    let kind = head.get_u8();
+    let flags = head.get_u8();
     std::io::copy(&mut stream.take(length), &mut std::io::sink()).unwrap();
     (kind, flags, head.get_u32())
 }
@@ -48,7 +50,8 @@ fn make_calls(address: SocketAddr, calls: u32, done: &AtomicU32) {
 #[test]
 fn a_quick_client_gets_its_responses_and_leaves_time_for_others() {
     with_server(Options::default(), async |server| {
-        let (address, done) = (server.address, Arc::new(AtomicU32::new(0)));
+        let address = server.address;
+        let done = Arc::new(AtomicU32::new(0));
         let counted = Arc::clone(&done);
         let quick = std::thread::spawn(move || make_calls(address, 2000, &counted));
         until(|| done.load(SeqCst) >= 100).await;

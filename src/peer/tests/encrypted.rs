@@ -32,7 +32,9 @@ impl Issuer {
     /// Trusts this CA, and has a certificate of `issuer` for `hosts`.
     fn settings(&self, name: &str, issuer: &Self, hosts: &[&str]) -> Settings {
         let file = |end: &str| self.directory.path().join(format!("{name}{end}"));
-        let (cert_file, key_file, ca_file) = (file(".pem"), file(".key"), file(".ca"));
+        let cert_file = file(".pem");
+        let key_file = file(".key");
+        let ca_file = file(".ca");
         let issued = issuer.issue(name, hosts);
         fs::write(&cert_file, issued.certificate).unwrap();
         fs::write(&key_file, issued.key).unwrap();
@@ -155,7 +157,8 @@ async fn reason(from: Option<&Arc<Identity>>, to: &Address) -> String {
 #[test]
 fn the_dialling_side_gets_the_cause_and_remedy_of_a_wrong_certificate() {
     run(async {
-        let (issuer, other) = (Issuer::new("CA"), Issuer::new("other CA"));
+        let issuer = Issuer::new("CA");
+        let other = Issuer::new("other CA");
         let one = encrypted(9, 1, &issuer.identity("one"));
         let localhost = ["127.0.0.1"];
         let load = |settings: Settings| Identity::load(&settings).unwrap();

@@ -26,13 +26,17 @@ enum Cut {
 fn relay(to: &Address, cut: Cut, cuts: &Arc<AtomicUsize>) -> Address {
     let Endpoint::Tcp { port: to, .. } = to.endpoint else { panic!("not a TCP address") };
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let (port, cuts) = (listener.local_addr().unwrap().port(), Arc::clone(cuts));
+    let port = listener.local_addr().unwrap().port();
+    let cuts = Arc::clone(cuts);
     std::thread::spawn(move || {
         for sender in listener.incoming().flatten() {
             let Ok(receiver) = TcpStream::connect(("127.0.0.1", to)) else { return };
-            let (ends, bytes) = (Arc::new([sender, receiver]), Arc::new(AtomicUsize::new(0)));
+            let ends = Arc::new([sender, receiver]);
+            let bytes = Arc::new(AtomicUsize::new(0));
             for from in 0..2 {
-                let (ends, bytes, cuts) = (ends.clone(), bytes.clone(), cuts.clone());
+                let ends = ends.clone();
+                let bytes = bytes.clone();
+                let cuts = cuts.clone();
                 std::thread::spawn(move || forward(&ends, from, cut, &bytes, &cuts));
             }
         }
@@ -66,7 +70,8 @@ fn chunk(number: u8) -> Bytes {
 fn a_snapshot_continues_where_its_connection_broke() {
     for cut in [Cut::InChunk, Cut::SenderOnly, Cut::BeforeAcknowledgement] {
         run(async {
-            let (one, two) = (Member::new(options(9, 1)), Member::new(options(9, 2)));
+            let one = Member::new(options(9, 1));
+            let two = Member::new(options(9, 2));
             let cuts = Arc::default();
             let addresses = vec![relay(&two.address, cut, &cuts)];
             introduce(&one, &two, &[one.peer(1), Peer { id: MemberId(2), addresses }]);
@@ -113,7 +118,8 @@ fn end_by_later_snapshot(is_killed: bool) {
 #[test]
 fn a_restarted_receiver_refuses_to_continue() {
     run(async {
-        let (one, two) = (Member::new(options(9, 1)), Member::new(options(9, 2)));
+        let one = Member::new(options(9, 1));
+        let two = Member::new(options(9, 2));
         let addresses = vec![relay(&two.address, Cut::InChunk, &Arc::default())];
         introduce(&one, &two, &[one.peer(1), Peer { id: MemberId(2), addresses }]);
         let restarted = Member::new(options(9, 2));

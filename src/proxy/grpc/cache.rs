@@ -198,7 +198,8 @@ mod tests {
     use super::*;
 
     fn range(key: &str, end: &str, serializable: bool) -> Bytes {
-        let (key, range_end) = (key.to_owned().into(), end.to_owned().into());
+        let key = key.to_owned().into();
+        let range_end = end.to_owned().into();
         RangeRequest { key, range_end, serializable, ..Default::default() }.encode_to_vec().into()
     }
 

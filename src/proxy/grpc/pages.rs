@@ -66,7 +66,8 @@ pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<B
 
 /// Metrics of the work that shared watches and cached reads have saved the cluster.
 fn saved(proxy: &Proxy) -> Saved {
-    let (watched, cache) = (proxy.hub.borrow().watched(), proxy.cache.borrow());
+    let watched = proxy.hub.borrow().watched();
+    let cache = proxy.cache.borrow();
     Saved {
         watchers: watched.watchers.saturating_sub(watched.feeds),
         events: watched.events_saved,

@@ -114,7 +114,8 @@ impl Proxy {
 
     /// Refuses a request that is larger than `--max-send-bytes`, with the error text of etcd's client.
     pub(super) fn check_request(&self, message: &Bytes) -> Result<(), Status> {
-        let (bytes, bytes_max) = (message.len(), self.settings.sent_bytes_max);
+        let bytes = message.len();
+        let bytes_max = self.settings.sent_bytes_max;
         if bytes <= bytes_max {
             return Ok(());
         }
@@ -124,7 +125,8 @@ impl Proxy {
 
     /// Refuses a response that is larger than `--max-recv-bytes`.
     pub(super) fn check_response(&self, message: &Bytes) -> Result<(), Status> {
-        let (bytes, bytes_max) = (message.len(), self.settings.received_bytes_max);
+        let bytes = message.len();
+        let bytes_max = self.settings.received_bytes_max;
         if bytes <= bytes_max { Ok(()) } else { Err(too_large(bytes, bytes_max)) }
     }
 }

@@ -91,7 +91,8 @@ mod tests {
         let identity = |token: &'static str| users.identity(&Some(token.into()));
         assert!(identity("one") == identity("two") && identity("one") != identity("three"));
         assert!(users.identity(&None) == Identity::Guest);
-        let (app, two) = (identity("one"), Some("two".into()));
+        let app = identity("one");
+        let two = Some("two".into());
         assert_eq!(users.token(&app), None);
         users.accept(&app, &two);
         assert_eq!(users.token(&app), two);

@@ -92,7 +92,8 @@ impl Memory {
     /// Whether large reads must pause: the budget is used up, and at least a quarter of it can be freed before any call ends.
     /// Without the second condition, reads could wait forever for memory that they hold themselves.
     pub fn is_exhausted(&self) -> bool {
-        let (used, budget) = (self.used(), self.budget());
+        let used = self.used();
+        let budget = self.budget();
         used >= budget && used.saturating_sub(self.in_calls.load(Relaxed)) >= budget / 4
     }
 
@@ -248,7 +249,8 @@ mod tests {
     fn levels_follow_what_connections_hold() {
         let memory = Arc::new(Memory::new(4 * 10 * MIB as u64));
         assert_eq!((memory.budget(), memory.level()), (10 * MIB, Level::Plenty));
-        let (mut one, mut other) = (Held::new(Arc::clone(&memory)), Held::new(Arc::clone(&memory)));
+        let mut one = Held::new(Arc::clone(&memory));
+        let mut other = Held::new(Arc::clone(&memory));
         one.set(5 * MIB);
         assert_eq!(memory.level(), Level::Short);
         other.set(3 * MIB);

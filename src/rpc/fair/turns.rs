@@ -143,7 +143,8 @@ mod tests {
     fn each_grant_is_for_one_task_that_still_waits() {
         let turns = Turns::default();
         let context = &mut Context::from_waker(Waker::noop());
-        let (first, second) = (share(1), share(2));
+        let first = share(1);
+        let second = share(2);
         assert!(!turns.grant());
         let mut wanted = pin!(turns.wanted());
         assert!(wanted.as_mut().poll(context).is_pending());
@@ -171,7 +172,8 @@ mod tests {
     fn a_turn_is_for_several_parts_unless_others_wait() {
         let turns = Turns::default();
         let context = &mut Context::from_waker(Waker::noop());
-        let (own, other) = (share(1), share(2));
+        let own = share(1);
+        let other = share(2);
         let mut credit = Credit::default();
         let mut part = |bytes: usize| {
             let mut waits = pin!(turns.next_part(&own, &mut credit, bytes));

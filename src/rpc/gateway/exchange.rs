@@ -81,7 +81,8 @@ impl Exchange {
         let memory = Arc::clone(&connection.memory);
         let exchange = Rc::new(Self { route, memory, state: RefCell::default() });
         let sender = Sender { exchange: Rc::clone(&exchange) };
-        let (backlog, connection) = (Rc::clone(&connection.backlog), connection.client.connection);
+        let backlog = Rc::clone(&connection.backlog);
+        let connection = connection.client.connection;
         (GatewayReply { sender, requests, connection, backlog }, ClientEnd { exchange })
     }
 
@@ -298,7 +299,8 @@ impl ReplyStream for GatewayStream {
     }
 
     fn begin_message(&mut self, bytes: u32) {
-        let (exchange, missing) = (&self.sender.exchange, bytes as usize);
+        let exchange = &self.sender.exchange;
+        let missing = bytes as usize;
         if !exchange.is_small(missing) {
             return self.sender.queue(Waiting::Begin(missing));
         }

@@ -193,8 +193,8 @@ mod tests {
     fn assert_same_json(method: Method, response: &(impl Message + Serialize)) {
         let message = response.encode_to_vec();
         for size in [1, 2, 3, 7, 100, message.len()] {
-            let (mut writer, mut json) =
-                (Writer::new(describe(method).output(), message.len()), Vec::new());
+            let mut writer = Writer::new(describe(method).output(), message.len());
+            let mut json = Vec::new();
             for part in message.chunks(size) {
                 assert!(!writer.has_ended() && writer.rest.len() < HEAD_BYTES_MAX);
                 writer.write(part, &mut json).unwrap();
@@ -224,7 +224,8 @@ mod tests {
         assert_same_json(Method::Txn, &pb::TxnResponse { header, succeeded: false, responses });
 
         let event = Event { r#type: 1, kv: Some(kv("a")), prev_kv: Some(kv("a")) };
-        let (events, cancel_reason) = (vec![event; 2], "\"why\"\n".to_owned());
+        let events = vec![event; 2];
+        let cancel_reason = "\"why\"\n".to_owned();
         let watch = pb::WatchResponse { watch_id: -1, cancel_reason, events, ..Default::default() };
         assert_same_json(Method::Watch, &watch);
 

@@ -103,7 +103,8 @@ fn begin(
     body: Body,
     connection: &Connection,
 ) -> Result<(Call, ClientEnd), Status> {
-    let (client, message_bytes_max) = (&connection.client, connection.message_bytes_max);
+    let client = &connection.client;
+    let message_bytes_max = connection.message_bytes_max;
     let route = find(parts.uri.path()).ok_or(Status::new(Code::NotFound, "Not Found"))?;
     if parts.method != HttpMethod::POST {
         return Err(Status::new(Code::Unimplemented, "Method Not Allowed"));

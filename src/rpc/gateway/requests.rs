@@ -151,7 +151,9 @@ mod tests {
     use super::*;
 
     fn cut(pieces: &[&str]) -> Vec<String> {
-        let (mut scanner, mut bytes, mut found) = (Scanner::default(), BytesMut::new(), Vec::new());
+        let mut scanner = Scanner::default();
+        let mut bytes = BytesMut::new();
+        let mut found = Vec::new();
         for piece in pieces {
             bytes.extend_from_slice(piece.as_bytes());
             while let Some(object) = scanner.next(&mut bytes) {

@@ -208,7 +208,8 @@ impl Output {
 
     fn finish(mut self) -> Vec<u8> {
         self.lengths.sort_unstable();
-        let (mut message, mut next) = (Vec::with_capacity(self.bytes.len() + self.added), 0);
+        let mut message = Vec::with_capacity(self.bytes.len() + self.added);
+        let mut next = 0;
         for (at, length) in self.lengths {
             message.extend_from_slice(&self.bytes[next..at]);
             encode_varint(length as u64, &mut message);

@@ -85,7 +85,8 @@ fn put(request: &PutRequest) -> String {
 }
 
 fn range(request: &RangeRequest) -> String {
-    let (order, target) = (request.sort_order(), request.sort_target());
+    let order = request.sort_order();
+    let target = request.sort_target();
     let fields = Fields::default()
         .bytes("key", &request.key)
         .bytes("range_end", &request.range_end)
@@ -134,7 +135,8 @@ fn txn(request: &TxnRequest) -> String {
 }
 
 fn compare(compare: &Compare) -> String {
-    let (result, target) = (compare.result(), compare.target());
+    let result = compare.result();
+    let target = compare.target();
     let fields = Fields::default()
         .add("result", result.as_str_name(), result == CompareResult::Equal)
         .add("target", target.as_str_name(), target == CompareTarget::Version)

@@ -45,7 +45,8 @@ pub fn set_member_aside(data_dir: &Path) -> Result<PathBuf, DataDirError> {
 
 /// Replaces a file atomically and durably: writes and syncs `NAME.new`, and renames it to `NAME`.
 pub fn replace(directory: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
-    let (path, new) = (directory.join(name), directory.join(format!("{name}.new")));
+    let path = directory.join(name);
+    let new = directory.join(format!("{name}.new"));
     let write = || {
         let mut file = File::create(&new)?;
         file.write_all(bytes)?;

@@ -169,7 +169,8 @@ pub(super) fn link(data_dir: &Path) -> io::Result<()> {
             symlink(inward(name), path)?;
         }
     }
-    let (path, new) = (data_dir.join(IDENTITY), data_dir.join(IDENTITY_NEW));
+    let path = data_dir.join(IDENTITY);
+    let new = data_dir.join(IDENTITY_NEW);
     if path.is_symlink() {
         return Ok(());
     }

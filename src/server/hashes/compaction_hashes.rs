@@ -50,7 +50,8 @@ impl CompactionHashes {
 
     fn start(&self, cpus: &[usize]) -> SyncSender<HashScan> {
         let (sender, receiver) = sync_channel(KEPT);
-        let (hashes, cpus) = (Arc::clone(&self.hashes), cpus.to_vec());
+        let hashes = Arc::clone(&self.hashes);
+        let cpus = cpus.to_vec();
         if let Err(error) =
             urd_base::thread::spawn("compaction-hash", move || run(&receiver, &hashes, &cpus))
         {

@@ -45,7 +45,8 @@ pub fn start(comparer: &Comparer, stop: &Stop, config: &Config) {
 }
 
 async fn run(comparer: Comparer, stop: Stop, which: Which, interval: Duration) {
-    let (shard, mut compared) = (&comparer.shard, 0);
+    let shard = &comparer.shard;
+    let mut compared = 0;
     loop {
         runtime::sleep(interval).await;
         if shard.published().leader != Some(shard.shared().identity.member)
@@ -74,7 +75,8 @@ async fn compare(comparer: &Comparer, stop: &Stop, view: &View, revision: i64) -
     let Some(poll) = divergence::poll(comparer, view, revision).await else {
         return false;
     };
-    let (own, right) = (shard.shared().identity.member, poll.majority.unwrap_or(poll.hashes[0].1));
+    let own = shard.shared().identity.member;
+    let right = poll.majority.unwrap_or(poll.hashes[0].1);
     let timeout = shard.shared().limits.request_timeout();
     for &(member, _) in poll.hashes.iter().filter(|(_, hash)| *hash != right) {
         let request =

@@ -40,7 +40,8 @@ impl Hasher {
         async move {
             let hash = hashed?.await.expect("invariant: the work goes on while it is awaited");
             drop(waiter);
-            let (compacted, revision) = (hash.compact_revision, hash.revision);
+            let compacted = hash.compact_revision;
+            let revision = hash.revision;
             Ok(HistoryHash { hash: hash.hash, compacted, revision })
         }
     }

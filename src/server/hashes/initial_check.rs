@@ -100,7 +100,8 @@ pub async fn run(comparer: &Comparer, opened: View) -> Result<(), RunError> {
 /// Waits until this member is connected to a majority of the voters in `view`, or to the leader. A known leader is not enough:
 /// its entries can arrive before both directions are connected, and only fully connected peers are asked for their hash.
 async fn await_majority(shard: &Shard, transport: &Transport, view: &View) {
-    let (own, voters) = (shard.shared().identity.member, view.members().conf().0);
+    let own = shard.shared().identity.member;
+    let voters = view.members().conf().0;
     let is_connected = |id: MemberId| id == own || transport.connected_since(id).is_some();
     while 2 * voters.iter().filter(|id| is_connected(**id)).count() <= voters.len()
         && !shard.published().leader.is_some_and(is_connected)
@@ -124,7 +125,9 @@ async fn current_view(shard: &Rc<Shard>) -> View {
 }
 
 async fn compare(Comparer { shard, transport, hasher }: &Comparer, view: &View) -> Tally {
-    let (begun, applied, revision) = (Instant::now(), view.applied().0, view.revision().0);
+    let begun = Instant::now();
+    let applied = view.applied().0;
+    let revision = view.revision().0;
     let mut tally = Tally { revision, same: 1, different: Vec::new() };
     let Ok(own) = hasher.hash(view.clone(), revision).await else { return tally };
     // Extend the timeout by twice this member's hashing time, since each peer needs about as long.

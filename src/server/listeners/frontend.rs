@@ -100,7 +100,8 @@ impl Frontend {
 
     /// Serves a connection until it ends.
     pub async fn serve(&self, stream: TcpStream, listener: ListenerOptions) {
-        let (shard, connections) = (Rc::clone(&self.shard), Rc::clone(&self.connections));
+        let shard = Rc::clone(&self.shard);
+        let connections = Rc::clone(&self.connections);
         net::serve(stream, listener, shard, connections).await;
     }
 
@@ -111,7 +112,8 @@ impl Frontend {
 
     /// Serves a connection after its TLS handshake, until it ends.
     pub async fn serve_encrypted(&self, stream: net::Stream, listener: ListenerOptions) {
-        let (shard, connections) = (Rc::clone(&self.shard), Rc::clone(&self.connections));
+        let shard = Rc::clone(&self.shard);
+        let connections = Rc::clone(&self.connections);
         net::serve_encrypted(stream, listener, shard, connections).await;
     }
 

@@ -40,7 +40,8 @@ pub fn accept_all(
     frontend: Option<&Rc<Frontend>>,
 ) -> Vec<Task<()>> {
     let accepting = listeners.into_iter().map(|(bound, options)| {
-        let (transport, frontend) = (Rc::clone(transport), frontend.cloned());
+        let transport = Rc::clone(transport);
+        let frontend = frontend.cloned();
         let port = Rc::new(PeerPort { options, transport, frontend, handshakes: Cell::new(0) });
         runtime::spawn_local(accept(bound.listen(), port.options.scope, move |accepted| {
             let port = Rc::clone(&port);

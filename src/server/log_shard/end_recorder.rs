@@ -25,8 +25,10 @@ impl EndRecorder {
     /// Writes the `end` of the just opened raft log to the file `log-end`, and starts a thread on `cpus` for later updates.
     pub fn start(data_dir: &Path, end: Position, cpus: &[usize]) -> Self {
         let start = || -> io::Result<_> {
-            let (file, directory) = (LogEndFile::create(data_dir, end)?, File::open(data_dir)?);
-            let ((sender, ends), cpus) = (mpsc::channel(), cpus.to_vec());
+            let file = LogEndFile::create(data_dir, end)?;
+            let directory = File::open(data_dir)?;
+            let (sender, ends) = mpsc::channel();
+            let cpus = cpus.to_vec();
             let thread = urd_base::thread::spawn("urd-log-end", move || {
                 // Ignore a failure to set the CPU affinity: this thread then just shares the log shard's CPU.
                 runtime::place(&cpus).ok();

@@ -120,7 +120,8 @@ impl LogExecutor {
         let world = self.world(inbox, &ports, transport, &driver, &disk, roster);
         let defragmentations = Arc::clone(&shared.defragment);
         let member = Member::new(world, self.member_settings(), driver, disk, defragmentations)?;
-        let (tick, stop) = (self.config.heartbeat_interval, &self.stop);
+        let tick = self.config.heartbeat_interval;
+        let stop = &self.stop;
         drop(self.early_probes);
         // As in etcd, serve metrics and health probes at once. Clients are accepted only when a leader is known.
         let accepting = Accepting::start(self.listeners, &ports, &shared);
@@ -202,7 +203,8 @@ impl LogExecutor {
     /// Warns if bootstrap flags such as `--initial-cluster` have changed since the member's first start. The new values are
     /// ignored, which may explain why this member has no leader.
     fn warn_of_flags(&self, driver: &MemberDriver) {
-        let (flags, own) = (&self.claim.first_flags, self.shared.identity.member);
+        let flags = &self.claim.first_flags;
+        let own = self.shared.identity.member;
         let warnings = if driver.node().last_index() > FIRST_STATE {
             flags.warnings(own, &driver.members().to_vec())
         } else {

@@ -37,7 +37,8 @@ async fn wait(inbox: &Inbox, deadline: Option<Instant>) {
 /// Starts raft's clock: a task that counts a tick and wakes the log shard's loop in each `interval`. Returns the counter.
 fn start_clock(inbox: &Rc<Inbox>, interval: Duration) -> Rc<Cell<u32>> {
     let ticks = Rc::new(Cell::new(0));
-    let (inbox, counted) = (Rc::clone(inbox), Rc::clone(&ticks));
+    let inbox = Rc::clone(inbox);
+    let counted = Rc::clone(&ticks);
     runtime::spawn_local(async move {
         loop {
             runtime::tick(interval).await;
@@ -63,9 +64,11 @@ impl Heartbeat {
     }
 
     fn beat(&mut self, member: &Member<ServerWorld>) {
-        let (now, world) = (Instant::now(), member.world());
+        let now = Instant::now();
+        let world = member.world();
         let passed = now.duration_since(std::mem::replace(&mut self.last, now));
-        let (driver, shared) = (member.driver(), &world.shared);
+        let driver = member.driver();
+        let shared = &world.shared;
         // A leader's heartbeat counts as late if more than two intervals have passed since the last one.
         if passed > 2 * self.interval && driver.node().leads() && !driver.node().is_alone() {
             shared.metrics.server.heartbeats_late.fetch_add(1, Ordering::Relaxed);

@@ -88,7 +88,8 @@ impl Receiver {
     ) {
         let message = snapshot_message(header, from, own);
         runtime::spawn_local(async move {
-            let (turn, begun) = (self.turn.lock().await, Instant::now());
+            let turn = self.turn.lock().await;
+            let begun = Instant::now();
             let received = match message {
                 Err(malformed) => Err(format!("malformed announcement: {malformed}")),
                 Ok(message) => self.hand_over(&inbox, message, &mut reader).await,
@@ -111,7 +112,8 @@ impl Receiver {
         message: Message,
         reader: &mut SnapshotReader,
     ) -> Result<(), String> {
-        let (start, writing) = (Instant::now(), Cell::new(Duration::ZERO));
+        let start = Instant::now();
+        let writing = Cell::new(Duration::ZERO);
         let begun = Cell::new(start);
         let next = async || {
             let chunk = reader.next().await.map_err(|error| error.to_string());
@@ -141,7 +143,8 @@ pub fn send(
     view: View,
 ) {
     let to = MemberId(message.to);
-    let (inbox, transport) = (Rc::clone(inbox), Rc::clone(transport));
+    let inbox = Rc::clone(inbox);
+    let transport = Rc::clone(transport);
     let disk = disk.clone();
     let index = message.get_snapshot().get_metadata().index;
     runtime::spawn_local(async move {
@@ -153,7 +156,8 @@ pub fn send(
         if let Err(error) = &sent {
             tracing::warn!(%to, index, "the snapshot was not installed: {error}");
         }
-        let (index, is_installed) = (Index(index), sent.is_ok());
+        let index = Index(index);
+        let is_installed = sent.is_ok();
         inbox.push_peer(PeerEvent::SnapshotSent { to, index, is_installed });
     })
     .detach();
@@ -177,11 +181,14 @@ async fn stream(
     });
     drop(view);
     let mut begun: Option<Instant> = None;
-    let (mut pace, start, mut bytes) = (Pace::default(), Instant::now(), 0);
+    let mut pace = Pace::default();
+    let start = Instant::now();
+    let mut bytes = 0;
     let next = async || {
         let mut source = export.take().ok_or("the chunk before has failed")?;
         if let Some(begun) = begun {
-            let (took, sent) = (begun.elapsed(), source.progress());
+            let took = begun.elapsed();
+            let sent = source.progress();
             let due = Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND_MIN);
             let spare = due.saturating_sub(start.elapsed());
             runtime::sleep(pace.pause(took, sent, inbox.log.get()).min(spare)).await;

@@ -38,7 +38,8 @@ pub async fn poll(comparer: &Comparer, view: &View, revision: i64) -> Option<Pol
     let Comparer { shard, transport, hasher } = comparer;
     // Do not compare the members' hashes during a migration from etcd, in which data change without a new revision.
     view.mirror().is_none().then_some(())?;
-    let (begun, id) = (Instant::now(), shard.shared().identity.member);
+    let begun = Instant::now();
+    let id = shard.shared().identity.member;
     let own = hasher.hash(view.clone(), revision).await.ok()?;
     // Extend the timeout by twice this member's hashing time, since each peer needs about as long.
     let timeout = shard.shared().limits.request_timeout() + 2 * begun.elapsed();

@@ -52,7 +52,8 @@ pub struct Scrubber {
 
 impl Scrubber {
     pub async fn run(self) {
-        let (state, scrubs) = (self.config.state_dir(), &self.shard.state().scrubs);
+        let state = self.config.state_dir();
+        let scrubs = &self.shard.state().scrubs;
         let time = |name| fs::metadata(state.join(name)).and_then(|it| it.modified()).ok();
         if time(SCRUBBED).is_none() {
             let path = state.join(SCRUBBED);
@@ -77,7 +78,8 @@ impl Scrubber {
             self.shard.state().scrubs.update(|it| it.damage = damage);
             if let Some(known) = self.known().filter(|known| written.as_ref() != Some(known)) {
                 HAS_PEERS.store(known.members().len() > 1, SeqCst);
-                let (copy, state) = (known.clone(), self.config.state_dir());
+                let copy = known.clone();
+                let state = self.config.state_dir();
                 // Only warn if the member list for repairs cannot be saved, as on a full disk: the next scrub saves it.
                 if let Err(error) = runtime::spawn_blocking(move || copy.write(&state)).await {
                     tracing::warn!("{error}");
@@ -95,7 +97,8 @@ impl Scrubber {
     }
 
     async fn scrub_when_due(&self, mut last: SystemTime) {
-        let (scrubs, interval) = (&self.shard.state().scrubs, self.config.scrub_interval);
+        let scrubs = &self.shard.state().scrubs;
+        let interval = self.config.scrub_interval;
         loop {
             runtime::tick(LOOK_INTERVAL).await;
             // A last scrub in the future means a wrong clock, so a scrub is due.
@@ -121,7 +124,9 @@ impl Scrubber {
             }
             scrubs.update(|it| {
                 it.scrubbed = if damage.is_none() { unix_seconds(last) } else { it.scrubbed };
-                (it.ended, it.bytes, it.damage) = (number, bytes, damage);
+                it.ended = number;
+                it.bytes = bytes;
+                it.damage = damage;
             });
         }
     }
@@ -132,8 +137,8 @@ impl Scrubber {
         let manifest =
             has_checkpoint.then(|| StoredFile { name: CHECKPOINT_FILE.to_owned(), fingerprint: 0 });
         for file in manifest.into_iter().chain(files()) {
-            let (path, is_manifest) =
-                (self.config.tree_dir().join(&file.name), file.name == CHECKPOINT_FILE);
+            let path = self.config.tree_dir().join(&file.name);
+            let is_manifest = file.name == CHECKPOINT_FILE;
             let expected = (!is_manifest).then_some(file.fingerprint);
             let verified = self.pool.run(move || {
                 read(&path, |name, reader| {
@@ -180,7 +185,8 @@ impl Scrubber {
     }
 
     async fn write_small_files(&self) {
-        let (known, state) = (self.known(), self.config.state_dir());
+        let known = self.known();
+        let state = self.config.state_dir();
         let write = move || {
             fs::write(state.join(SCRUBBED), "").ok();
             known.map(|it| it.write(&state).and_then(|()| it.restore_identity(&state)))
@@ -218,9 +224,11 @@ impl Scrubber {
     /// Whether this member may stop for a repair: the other voters have a quorum without it, there is no leader, or it is a
     /// learner. Among damaged members, the lowest id stops first.
     async fn can_be_spared(&self) -> bool {
-        let (published, own) = (self.shard.published(), self.shard.state().identity.member);
+        let published = self.shard.published();
+        let own = self.shard.state().identity.member;
         let voters: Vec<MemberId> = published.view.members().conf().0;
-        let (transport, mut others) = (&self.comparer.transport, 0);
+        let transport = &self.comparer.transport;
+        let mut others = 0;
         for &voter in voters.iter().filter(|voter| transport.connected_since(**voter).is_some()) {
             match member_reports::request(transport, voter).await {
                 Ok(report) if voter < own && !report.damage.is_empty() => return false,

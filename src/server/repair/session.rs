@@ -127,7 +127,8 @@ pub fn run(
 
 /// If this member's data differ from the majority's, hard-links or copies its files to a directory that `urdutl` reads.
 fn keep_differing_files(config: &Config) -> Result<(), RunError> {
-    let (state, marker) = (config.state_dir(), config.tree_dir().join(DIFFERS));
+    let state = config.state_dir();
+    let marker = config.tree_dir().join(DIFFERS);
     if !marker.exists() {
         return Ok(());
     }
@@ -138,7 +139,8 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
             name != DIFFERS && !name.ends_with(".spare") && !urd_wal::is_owner_file(name)
         };
         for name in data_dir::names(from).filter(is_data) {
-            let (from, to) = (from.join(&name), to.join(&name));
+            let from = from.join(&name);
+            let to = to.join(&name);
             // Copy a file that cannot be linked: the log may be on another file system.
             fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop))?;
         }
@@ -168,7 +170,8 @@ struct Session {
 
 impl Session {
     async fn run(self, listeners: Vec<Listening>) -> Result<Option<End>, RunError> {
-        let (files, begun) = (self.files().await?, Instant::now());
+        let files = self.files().await?;
+        let begun = Instant::now();
         let disk = files.store.clone();
         tracing::info!("reading all files, to find the damage");
         let mut repair =
@@ -182,7 +185,8 @@ impl Session {
         let transport =
             Transport::start(self.options.clone(), Rc::clone(&service) as _, self.records()?);
         let accepting = peer_port::accept_all(listeners, &transport, None);
-        let (own, state_dir) = (self.options.member, self.config.state_dir());
+        let own = self.options.member;
+        let state_dir = self.config.state_dir();
         let leader_due = Instant::now() + self.config.election_timeout * LEADER_WAIT;
         let peers = RefCell::default();
         let pause = Cell::new(RETRY);
@@ -226,8 +230,8 @@ impl Session {
             let opened = runtime::open_disk(&path, &self.cpus).await;
             opened.map_err(|source| RunError::from(io_error("open", &path, source)))
         };
-        let (store, log) =
-            (open(self.config.tree_dir()).await?, open(self.config.log_dir()).await?);
+        let store = open(self.config.tree_dir()).await?;
+        let log = open(self.config.log_dir()).await?;
         let salt = self.options.seed;
         let log_options = urd_wal::Options { segment_bytes: limits::SEGMENT_BYTES, salt };
         let known_end = log_end::read(&self.config.state_dir()).unwrap_or_default().position;

@@ -34,7 +34,8 @@ pub(super) async fn pause() {
 /// Lets a waiting large read run its next slice whenever no other task of the shard can run.
 pub(super) async fn grant_turns<N: State>(shard: Rc<N>) {
     let turns = &shard.state().turns;
-    let (waits, mut pace) = (Waits::open(), Pace::new(Instant::now()));
+    let waits = Waits::open();
+    let mut pace = Pace::new(Instant::now());
     loop {
         turns.wanted().await;
         runtime::sleep(pace.pause).await;
@@ -95,7 +96,9 @@ impl Pace {
             false if self.pause <= PAUSE_SHARED => PAUSE_MIN,
             false => self.pause / 2,
         };
-        (self.looked, self.waited, self.committed) = (now, waited, committed);
+        self.looked = now;
+        self.waited = waited;
+        self.committed = committed;
     }
 }
 

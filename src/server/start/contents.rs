@@ -39,7 +39,8 @@ pub fn with_data_dir(config: &Config) -> Config {
     let of_etcd = PathBuf::from(format!("{}.etcd", config.name));
     if [MEMBER, IDENTITY].iter().any(|name| config.data_dir.join(name).exists()) {
         if of_etcd.join(MEMBER).exists() {
-            let (used, ignored) = (config.data_dir.display(), of_etcd.display());
+            let used = config.data_dir.display();
+            let ignored = of_etcd.display();
             tracing::warn!("using {used}, and ignoring {ignored}: choose one with --data-dir");
         }
     } else if of_etcd.is_dir() || command_line::is_called("etcd") {

@@ -74,7 +74,8 @@ pub fn await_members(
     identity: &Arc<Identity>,
     stop: &Stop,
 ) -> Result<MemberList, RunError> {
-    let (mut found, mut warn_at) = (members(config, identity, stop), Instant::now());
+    let mut found = members(config, identity, stop);
+    let mut warn_at = Instant::now();
     while let Err(error @ (RunError::NothingToJoin { .. } | RunError::MemberIsEtcd { .. })) = &found
         && others(config).next().is_some()
     {

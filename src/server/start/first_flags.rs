@@ -63,7 +63,8 @@ impl FirstFlags {
     pub fn warnings(&self, own: MemberId, members: &[Member]) -> Vec<String> {
         let mut warnings = Vec::new();
         if let Some(own) = members.iter().find(|member| member.id == own.0) {
-            let (known, given) = (own.peer_ur_ls.join(","), texts(&self.advertised).join(","));
+            let known = own.peer_ur_ls.join(",");
+            let given = texts(&self.advertised).join(",");
             if !given.is_empty() && !are_equivalent(&peer_urls(own), &self.advertised) {
                 warnings.push(format!(
                     "--initial-advertise-peer-urls is {given}, and counts for a first start only: the other members reach \
@@ -100,13 +101,15 @@ impl FirstFlags {
 }
 
 fn difference(config: &Config, stored: &StoredIdentity) -> Option<Difference> {
-    let (given, first) = (config.initial_members(), &stored.initial_members);
+    let given = config.initial_members();
+    let first = &stored.initial_members;
     let defaults = texts(&Config::default().initial_advertise_peer_urls);
     let is_given = given.iter().any(|member| member.peer_urls != defaults);
     if first.is_empty() || !is_given || given == *first {
         return None;
     }
-    let (first, given) = (as_flag(first), as_flag(&given));
+    let first = as_flag(first);
+    let given = as_flag(&given);
     Some(if first == given { Difference::Token } else { Difference::Members { given, first } })
 }
 

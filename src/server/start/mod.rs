@@ -292,7 +292,8 @@ impl Drop for Flushing {
 
 /// Starts the executors, and waits until they have ended.
 fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<End, RunError> {
-    let (shared, stop) = (Arc::clone(&log.shared), log.stop.clone());
+    let shared = Arc::clone(&log.shared);
+    let stop = log.stop.clone();
     let _flushing = Flushing(Arc::clone(&shared));
     let mut log_ends = Vec::new();
     let mut threads = Vec::new();
@@ -300,7 +301,8 @@ fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<End, RunE
     for id in (1..shared.cpus.len()).chain(shared.probe_shard()) {
         let (log_end, shard_end) = mesh::link();
         log_ends.push(log_end);
-        let (options, own) = (options::net(&log.config, &shared), Arc::clone(&shared));
+        let options = options::net(&log.config, &shared);
+        let own = Arc::clone(&shared);
         let body = move || run_shard(id, own, options, shard_end);
         threads.push(spawn_shard("urd-shard", id, &shared, body)?);
     }

@@ -338,7 +338,8 @@ mod tests {
     #[test]
     fn a_new_or_an_empty_directory_becomes_the_data_directory() {
         let directory = tempfile::tempdir().unwrap();
-        let (new, empty) = (directory.path().join("new/"), directory.path().join("empty"));
+        let new = directory.path().join("new/");
+        let empty = directory.path().join("empty");
         fs::create_dir(&empty).unwrap();
         for data_dir in [&new, &empty] {
             NewMember::begin(target(data_dir)).unwrap().finish(store()).unwrap();
@@ -366,7 +367,8 @@ mod tests {
     #[test]
     fn the_log_may_be_outside_of_the_data_directory() {
         let directory = tempfile::tempdir().unwrap();
-        let (a, b) = (directory.path().join("a"), directory.path().join("b"));
+        let a = directory.path().join("a");
+        let b = directory.path().join("b");
         for (data_dir, wal_dir) in [(&a, directory.path().join("log")), (&b, b.join("member/wal"))]
         {
             let target = Target { wal_dir: Some(wal_dir.clone()), ..target(data_dir) };
@@ -378,7 +380,8 @@ mod tests {
     #[test]
     fn the_log_of_a_former_member_is_replaced() {
         let directory = tempfile::tempdir().unwrap();
-        let (data_dir, wal_dir) = (directory.path().join("data"), directory.path().join("log"));
+        let data_dir = directory.path().join("data");
+        let wal_dir = directory.path().join("log");
         let target = Target { wal_dir: Some(wal_dir.clone()), ..target(&data_dir) };
         NewMember::begin(target.clone()).unwrap().finish(store()).unwrap();
         fs::remove_dir_all(data_dir.join(MEMBER)).unwrap();

@@ -65,7 +65,8 @@ impl Resolver {
         if is_socket || scheme_and_port(url) != scheme_and_port(other) {
             return Ok(false);
         }
-        let (addresses, others) = (self.addresses(url)?, self.addresses(other)?);
+        let addresses = self.addresses(url)?;
+        let others = self.addresses(other)?;
         Ok(addresses.iter().any(|address| others.contains(address)))
     }
 

@@ -39,7 +39,8 @@ pub fn run(
     stop: &Stop,
 ) -> Result<End, RunError> {
     let member = shared.identity.member;
-    let (mut is_open, mut is_ready) = (false, false);
+    let mut is_open = false;
+    let mut is_ready = false;
     loop {
         let watchdog = manager.watchdog().filter(|_| is_ready);
         let pause = match watchdog {

@@ -43,7 +43,8 @@ pub(super) struct Files {
 
 impl Files {
     pub(super) fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Self {
-        let (member, wal_dir) = (data_dir.join(MEMBER), wal_dir.map(Path::to_owned));
+        let member = data_dir.join(MEMBER);
+        let wal_dir = wal_dir.map(Path::to_owned);
         Self { data_dir: data_dir.to_owned(), member, wal_dir }
     }
 
@@ -200,7 +201,8 @@ impl Files {
     /// If root has created `path`, gives it to the owner of the directory `member`, so that an etcd without root can open it.
     fn give_to_owner(&self, path: &Path) -> Result<(), DataDirError> {
         let give = || {
-            let (member, file) = (fs::metadata(&self.member)?, fs::symlink_metadata(path)?);
+            let member = fs::metadata(&self.member)?;
+            let file = fs::symlink_metadata(path)?;
             if file.uid() != 0 || member.uid() == 0 || !rustix::process::geteuid().is_root() {
                 return Ok(());
             }
@@ -223,7 +225,8 @@ fn move_log(from: &Path, to: &Path) -> Result<(), DataDirError> {
     }
     make_private(to)?;
     for name in files {
-        let (old, new) = (from.join(&name), to.join(&name));
+        let old = from.join(&name);
+        let new = to.join(&name);
         let copy = || -> io::Result<()> {
             fs::copy(&old, &new)?;
             File::open(&new)?.sync_all()?;

@@ -145,7 +145,8 @@ impl<'a> TakeOver<'a> {
 
     /// Converts etcd's data to Urd's files, and moves etcd's files aside. An error before the moves changes nothing.
     pub(super) fn run(self, ahead: Option<Ahead>, stop: &Stop) -> Result<(), RunError> {
-        let (begun, files) = (Instant::now(), &self.files);
+        let begun = Instant::now();
+        let files = &self.files;
         tracing::info!(path = ?self.config.data_dir, "{STATUS}");
         if let Err(error) = self.build(ahead, stop) {
             files.remove_building().ok();
@@ -165,7 +166,8 @@ impl<'a> TakeOver<'a> {
         let open = if ahead.is_some() { Source::open_lazily } else { Source::open };
         let source = open(&self.config.data_dir, Some(&self.files.etcd_log()))?;
         if let Some(torn) = &source.log.torn {
-            let (file, offset) = (&torn.file, torn.offset);
+            let file = &torn.file;
+            let offset = torn.offset;
             tracing::warn!(file, offset, "skipping an incomplete record at the end of etcd's log");
         }
         let (_, last) = source.end()?;
@@ -270,7 +272,8 @@ impl<'a> TakeOver<'a> {
         // Remove the incomplete store first, so that its space counts as free.
         self.files.remove_building().ok();
         let path = self.files.member.clone();
-        let (free, needed) = (free_bytes(&path), self.database.database_bytes() + self.reserve());
+        let free = free_bytes(&path);
+        let needed = self.database.database_bytes() + self.reserve();
         // With many small keys, Urd's files are larger than etcd's database. Never report a `needed` that would fit in `free`.
         Error::NoSpace { path, free, needed: needed.max(free + self.reserve()) }
     }

@@ -22,7 +22,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Starts the task that requests the members' status reports while the web console is open.
 pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
-    let (shared, transport) = (Arc::clone(shared), Rc::clone(transport));
+    let shared = Arc::clone(shared);
+    let transport = Rc::clone(transport);
     runtime::spawn_local(async move {
         loop {
             runtime::tick(INTERVAL).await;
@@ -88,7 +89,8 @@ pub fn own(shared: &Shared) -> MemberReport {
 }
 
 fn upkeep(shared: &Shared) -> UpkeepReport {
-    let (scrubs, archive) = (shared.metrics.scrubs.get(), &shared.metrics.archive);
+    let scrubs = shared.metrics.scrubs.get();
+    let archive = &shared.metrics.archive;
     UpkeepReport {
         is_scrubbing: scrubs.is_scrubbing(),
         scrubbed: scrubs.scrubbed,

@@ -17,7 +17,8 @@ use crate::shard::shared::unix_nanoseconds;
 
 /// Starts the task that samples request rates and write latencies for the web console.
 pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
-    let (shared, transport) = (Arc::clone(shared), Rc::clone(transport));
+    let shared = Arc::clone(shared);
+    let transport = Rc::clone(transport);
     runtime::spawn_local(async move {
         let own = shared.identity.member;
         let mut reports =
@@ -25,7 +26,8 @@ pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
         let mut stages = shared.metrics.stage_counts();
         loop {
             runtime::sleep(INTERVAL).await;
-            let (time, newer_stages) = (unix_nanoseconds(), shared.metrics.stage_counts());
+            let time = unix_nanoseconds();
+            let newer_stages = shared.metrics.stage_counts();
             let newer = member_reports::refresh(&shared, &transport).await;
             let calls = |member| rate(member, &reports, &newer, |report| report.calls);
             shared.samples.push(Sample {
@@ -35,7 +37,8 @@ pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
                 writes: rate(own, &reports, &newer, |it| it.requests_applied).unwrap_or_default(),
                 stages: newer_stages.percentiles_since(&stages),
             });
-            (reports, stages) = (newer, newer_stages);
+            reports = newer;
+            stages = newer_stages;
         }
     })
     .detach();
@@ -49,7 +52,8 @@ fn rate(
     after: &[Reported],
     counter: fn(&MemberReport) -> u64,
 ) -> Option<f32> {
-    let (before, after) = (find(member, before)?, find(member, after)?);
+    let before = find(member, before)?;
+    let after = find(member, after)?;
     let nanoseconds = after.time.checked_sub(before.time).filter(|passed| *passed > 0)?;
     let growth = counter(after).checked_sub(counter(before))?;
     (before.started == after.started).then(|| growth as f32 * 1e9 / nanoseconds as f32)

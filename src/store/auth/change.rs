@@ -46,7 +46,8 @@ impl Store {
     /// Replaces all users and roles by those of another cluster.
     pub(crate) fn replace_auth(&mut self, request: &Users) -> Result<(), Rejected> {
         let mut new = Auth::default();
-        (new.is_enabled, new.revision) = (request.is_enabled, request.revision);
+        new.is_enabled = request.is_enabled;
+        new.revision = request.revision;
         for record in &request.roles {
             let role = Role::decode(&record.name, record.encode_to_vec().into());
             new.set_role(role.ok_or(Rejected::MirrorMismatch)?);
@@ -79,7 +80,8 @@ impl Store {
 
     /// Writes the records of all users and roles, and removes those that only `before` has.
     fn write_auth(&mut self, before: &Auth) {
-        let (engine, auth) = (&mut self.engine, &self.state.auth);
+        let engine = &mut self.engine;
+        let auth = &self.state.auth;
         for user in before.users().filter(|old| auth.user(old.name()).is_none()) {
             engine.remove(&keys::user(user.name().as_bytes()));
         }
@@ -201,7 +203,8 @@ impl Editor<'_> {
 
     fn change_password(&mut self, request: &AuthUserChangePasswordRequest) -> Result<(), Rejected> {
         let user = self.user(&request.name)?;
-        let (name, mut record) = (Arc::clone(user.name()), user.to_record());
+        let name = Arc::clone(user.name());
+        let mut record = user.to_record();
         if !user.has_no_password() {
             record.password = hash(&request.hashed_password)?;
         }

@@ -107,7 +107,8 @@ pub(super) struct Grants {
 impl Grants {
     /// The ranges that these permissions cover together.
     pub(super) fn of<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
-        let (mut read, mut write) = (Vec::new(), Vec::new());
+        let mut read = Vec::new();
+        let mut write = Vec::new();
         for permission in permissions {
             let Permission { key, range_end, .. } = permission;
             let range = (key.clone(), End::of(key, range_end));
@@ -166,7 +167,8 @@ mod tests {
     /// Ranges begin and end at keys of up to two bytes, so keys of up to three bytes show whether a range is covered.
     #[test]
     fn merged_ranges_have_the_keys_that_the_permissions_have_one_by_one() {
-        let (ends, all) = (keys(2), keys(3));
+        let ends = keys(2);
+        let all = keys(3);
         let mut rng = fastrand::Rng::with_seed(21);
         let mut pick = || Bytes::from(ends[rng.usize(..ends.len())].clone());
         let mut contained = 0;
@@ -181,7 +183,8 @@ mod tests {
             let has =
                 |key: &[u8]| permissions.iter().any(|it| is_between(key, &it.key, &it.range_end));
             for _ in 0..20 {
-                let (key, mut range_end) = (pick(), pick());
+                let key = pick();
+                let mut range_end = pick();
                 if range_end[..] == [255] {
                     range_end = Bytes::new();
                 }

@@ -287,7 +287,8 @@ impl Store {
 
     /// Reassembles the copied changes of a revision that was split over several raft entries. `last` is the final part.
     fn join_staged(&self, mirror: &Mirror, last: &Changes) -> Result<Vec<Change>, Rejected> {
-        let (mut changes, mut pieces) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut pieces = Vec::new();
         for part in 0..mirror.staged {
             let record = self.engine.get(&keys::mirror_part(part)).map(Bytes::copy_from_slice);
             let record = record.expect("invariant: each staged part has its record");

@@ -151,7 +151,8 @@ impl MirrorRequest {
         if request.has_more || request.changes.is_empty() {
             return vec![self.clone()];
         }
-        let (mut after, mut part) = (request.after, request.part);
+        let mut after = request.after;
+        let mut part = request.part;
         let revisions = request.changes.chunk_by(|one, other| one.revision == other.revision);
         let changes = revisions.map(|changes| {
             let next = changes.last().map_or(after, |change| change.revision);
@@ -249,7 +250,8 @@ impl Change {
         let mut buffer = Vec::new();
         let value = for_record(Value::plain(&self.value), &mut buffer);
         if self.form == Form::Plain as u32 && value.form() != Form::Plain {
-            (self.form, self.value) = (value.form() as u32, buffer.into());
+            self.form = value.form() as u32;
+            self.value = buffer.into();
         }
     }
 

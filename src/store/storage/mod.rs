@@ -43,7 +43,8 @@ pub async fn read<D: ReadDisk>(disk: &D, warnings: &mut Vec<String>) -> Result<E
 
 /// Converts an earlier release's B+tree into an engine, without writing a file.
 pub fn in_memory(tree: tree::Tree) -> Result<Engine, Failure> {
-    let (mut source, mut engine) = (upgrade::verified(tree)?, Engine::new());
+    let mut source = upgrade::verified(tree)?;
+    let mut engine = Engine::new();
     while !source.step(&mut engine)? {}
     engine.publish();
     Ok(engine)

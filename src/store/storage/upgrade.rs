@@ -35,7 +35,8 @@ pub(super) async fn convert<D: Disk>(
     let measure = move || verified(tree).map(|source| (source.bytes_needed(), source));
     let (needed, source) = disk.compute(measure).await?;
     if needed > free_bytes {
-        let (needed, free) = (needed.div_ceil(MEGABYTE), free_bytes / MEGABYTE);
+        let needed = needed.div_ceil(MEGABYTE);
+        let free = free_bytes / MEGABYTE;
         let text = format!(
             "that needs up to {needed} MB, and {free} MB are free. Free some space, or enlarge the volume. Nothing was changed"
         );

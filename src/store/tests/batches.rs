@@ -87,7 +87,8 @@ fn entries_are_decoded_as_encoded() {
 /// The bytes of client requests, collected by several shards.
 #[test]
 fn batches_of_raw_bytes_are_joined() {
-    let (mut first, mut second) = (BatchBuilder::default(), BatchBuilder::with_capacity(100));
+    let mut first = BatchBuilder::default();
+    let mut second = BatchBuilder::with_capacity(100);
     first.append(Kind::Put, &put("a", "1").encode_to_vec());
     second.append(Kind::Put, &put("b", "2").encode_to_vec());
     second.append(Kind::DeleteRange, &delete("c", "").encode_to_vec());

@@ -33,7 +33,8 @@ impl Bench {
     }
 
     fn put(&mut self, main: i64, created: i64, version: i64, lease: i64) {
-        let (create_revision, value) = (Revision(created), Value::plain(b""));
+        let create_revision = Revision(created);
+        let value = Value::plain(b"");
         self.append(main, Some(&Record { create_revision, version, lease, value }));
     }
 

@@ -74,7 +74,8 @@ fn a_request_with_compressed_values_is_read_back() {
     let puts = [long_put("a", text(9000)), put("b", "short"), put("c", "")];
     let nested = Request::RequestTxn(txn_of(puts.clone().map(Request::RequestPut).to_vec()));
     for command in [Command::Put(puts[0].clone()), Command::Txn(txn_of(vec![nested]))] {
-        let (plain, compressed) = (entry(&command), entry(&compressed(&command)));
+        let plain = entry(&command);
+        let compressed = entry(&compressed(&command));
         assert!(compressed.len() < plain.len() * 2 / 3);
         assert_eq!(Batch::check(compressed.clone()), Ok((1, 0)));
         let batch = Batch::decode(compressed).expect("own bytes");

@@ -39,7 +39,8 @@ fn records_are_read_back() {
     for (created, version, lease) in
         numbers.into_iter().flat_map(|n| numbers.map(|m| (n, m, n - 1))).chain([(5, 1, -1)])
     {
-        let (at, value) = (change(i64::MAX, 0), Value::plain(b"\x80value"));
+        let at = change(i64::MAX, 0);
+        let value = Value::plain(b"\x80value");
         let record = Record { create_revision: Revision(created), version, lease, value };
         let mut bytes = Vec::new();
         record.write_numbers(at, &mut bytes);

@@ -115,7 +115,8 @@ impl Generator {
     }
 
     pub(super) fn delete_range(&mut self) -> DeleteRangeRequest {
-        let (key, range_end) = (self.key(), self.range_end());
+        let key = self.key();
+        let range_end = self.range_end();
         DeleteRangeRequest { key, range_end, prev_kv: self.rng.bool() }
     }
 
@@ -204,7 +205,8 @@ impl Generator {
             // Mostly disarmed, so that most requests are applied.
             23..25 => {
                 let action = *self.rng.choice(&[0, 1, 2, 2, 2, 2, 2]).expect("there are some");
-                let (member_id, alarm) = (self.rng.u64(1..3), self.rng.i32(0..4));
+                let member_id = self.rng.u64(1..3);
+                let alarm = self.rng.i32(0..4);
                 Command::Alarm(AlarmRequest { action, member_id, alarm })
             }
             _ => {

@@ -87,7 +87,8 @@ fn table_keys(view: &View) -> Vec<Vec<u8>> {
 #[test]
 fn a_store_built_from_random_changes_has_the_same_records() {
     for seed in 0..40 {
-        let (mut feed, mut generator) = (Feed::new(), Generator::new(seed));
+        let mut feed = Feed::new();
+        let mut generator = Generator::new(seed);
         for entries in 0..[5, 60, 400][generator.rng().usize(..3)] {
             let command = generator.command(feed.view().revision().0, entries);
             // The store has rejected it.
@@ -97,7 +98,8 @@ fn a_store_built_from_random_changes_has_the_same_records() {
             }
         }
         let view = feed.view();
-        let (position, changes) = (position(&view), Changes::of(&view));
+        let position = position(&view);
+        let changes = Changes::of(&view);
         let built = build(contents(&view), &position, &changes).expect("sound changes");
         assert_eq!(built.check(), [], "seed {seed}");
         assert_eq!(Changes::of(&built.view()), changes, "seed {seed}");

@@ -52,7 +52,8 @@ fn long_txn(rng: &mut Rng, depth: usize, puts: &mut usize) -> (TxnRequest, usize
     let mut compared = firsts.iter().map(|first| KEYS - first).sum();
     let mut operations = Vec::new();
     for _ in 0..rng.usize(2..7) {
-        let (from, to) = (key(rng.usize(..KEYS)), key(rng.usize(..KEYS)));
+        let from = key(rng.usize(..KEYS));
+        let to = key(rng.usize(..KEYS));
         operations.push(match rng.u8(..8) {
             0 => Request::RequestDeleteRange(DeleteRangeRequest {
                 prev_kv: true,
@@ -77,7 +78,8 @@ fn long_txn(rng: &mut Rng, depth: usize, puts: &mut usize) -> (TxnRequest, usize
 /// Applies `command` in slices of [`WORK`], each of which may change only so many records. Returns the response and the number
 /// of slices.
 fn apply_bounded(feed: &mut Feed, command: &Command) -> (Response, usize) {
-    let (mut records, mut slices) = (feed.store.statistics().records, 0);
+    let mut records = feed.store.statistics().records;
+    let mut slices = 0;
     let mut outcomes = feed.apply_in_slices(&[command], WORK, |store| {
         let now = store.statistics().records;
         let changed = now.abs_diff(std::mem::replace(&mut records, now));
@@ -97,7 +99,8 @@ fn nested_transactions_take_bounded_slices_and_hold_no_values() {
         let rng = &mut Rng::with_seed(seed);
         let (txn, compared) = long_txn(rng, 3, &mut 0);
         let command = Command::Txn(txn);
-        let (mut sliced, mut whole) = (feed(), feed());
+        let mut sliced = feed();
+        let mut whole = feed();
         let (response, slices) = apply_bounded(&mut sliced, &command);
         assert!(slices >= compared * COMPARED_KEY / (WORK + COMPARED_KEY), "seed {seed}: {slices}");
         assert!(!format!("{response:?}").contains(VALUE), "seed {seed}");

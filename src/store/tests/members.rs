@@ -163,7 +163,8 @@ fn a_store_of_a_newer_cluster_version_is_refused() {
 
 #[test]
 fn the_hash_of_keys_does_not_cover_members() {
-    let (mut with, mut without) = (feed(), Feed::new());
+    let mut with = feed();
+    let mut without = Feed::new();
     let command = Command::Put(put("a", "1"));
     ok(with.apply(&command));
     ok(without.apply(&command));

@@ -76,7 +76,8 @@ fn assert_equal(source: &mut Feed, copy: &mut Feed, at: &str) {
     for feed in [&mut *source, &mut *copy] {
         while !feed.store.run_compaction() {}
     }
-    let (source, copy) = (source.view(), copy.view());
+    let source = source.view();
+    let copy = copy.view();
     assert_eq!(copy.revision(), source.revision(), "{at}");
     assert_eq!(copy.compacted(), source.compacted(), "{at}");
     assert_eq!(copy.live_keys(), source.live_keys(), "{at}");
@@ -93,7 +94,8 @@ fn copy_changes(source: &View, copy: &mut Feed) {
     let source_revision = source.revision().0;
     let changes = Changes { after, changes, source_revision, ..Changes::default() };
     ok(copy.apply(&step(Step::Changes(changes))));
-    let (now, before) = (ttls(source), ttls(&copy.view()));
+    let now = ttls(source);
+    let before = ttls(&copy.view());
     let set = now.iter().map(|(&id, &ttl)| Lease { id, ttl, remaining: 0 }).collect();
     let gone = before.into_keys().filter(|id| !now.contains_key(id)).collect();
     ok(copy.apply(&step(Step::Leases(Leases { set, gone }))));
@@ -125,7 +127,8 @@ fn is_valid(command: &Command) -> bool {
 fn a_followed_history_gives_the_data_that_requests_give() {
     for seed in 0..8 {
         let mut generator = Generator::new(seed);
-        let (mut source, mut copy) = (Feed::new(), follower());
+        let mut source = Feed::new();
+        let mut copy = follower();
         for at in 0..300 {
             let newest = source.store.revision().0;
             let command = generator.command(newest, source.index.0);
@@ -170,7 +173,8 @@ fn leases_of(source: &View) -> Command {
 fn a_copied_snapshot_gives_the_data_that_requests_give() {
     for seed in 0..8 {
         let mut generator = Generator::new(seed);
-        let (mut source, mut copy) = (Feed::new(), Feed::new());
+        let mut source = Feed::new();
+        let mut copy = Feed::new();
         ok(copy.apply(&begin()));
         for round in 0..3 {
             for _ in 0..150 {
@@ -183,7 +187,8 @@ fn a_copied_snapshot_gives_the_data_that_requests_give() {
                 }
             }
             let view = source.view();
-            let (revision, compacted) = (view.revision().0, view.compacted().0);
+            let revision = view.revision().0;
+            let compacted = view.compacted().0;
             let snapshot = Snapshot { revision, compacted };
             if !copy.store.mirror().expect("it copies").can_continue_from(snapshot) {
                 let refused = copy.apply(&step(Step::Snapshot(snapshot)));
@@ -209,7 +214,8 @@ fn a_copied_snapshot_gives_the_data_that_requests_give() {
 }
 
 fn version(revision: i64, sub: u32, key: &str) -> Change {
-    let (key, value) = (bytes(key), bytes("v"));
+    let key = bytes(key);
+    let value = bytes("v");
     Change { revision, sub, key, value, create_revision: revision, version: 1, lease: 0, form: 0 }
 }
 
@@ -256,7 +262,8 @@ fn deleted_keys_stay_deleted_if_they_are_copied_after_a_compaction() {
 
 #[test]
 fn copied_values_can_be_compressed() {
-    let (mut copy, mut change) = (follower(), version(2, 0, "a"));
+    let mut copy = follower();
+    let mut change = version(2, 0, "a");
     change.value = text(9000);
     let value = change.value.clone();
     change.compress();

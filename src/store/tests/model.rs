@@ -115,7 +115,8 @@ fn txn_in_slices(view: &View, request: &TxnRequest, budget: usize, rng: &mut Rng
 /// Applies a command in slices of random size, and reads its key-values afterwards.
 fn apply_sliced(feed: &mut Feed, command: &Command, rng: &mut Rng) -> Outcome {
     let mut any_work = || [1, 700, 5000, usize::MAX][rng.usize(..4)];
-    let (work, budget) = (any_work(), any_work() - 1);
+    let work = any_work();
+    let budget = any_work() - 1;
     Ok(match feed.apply_in_slices(&[command], work, |_| {}).remove(0)? {
         Response::Draft(draft) => complete(&feed.view(), *draft, budget, rng),
         whole => whole,
@@ -230,7 +231,8 @@ fn compressed_values_change_nothing_that_clients_see() {
 fn the_same_log_gives_the_same_state() {
     for seed in 100..104 {
         let mut generator = Generator::new(seed);
-        let (mut eager, mut lazy) = (Feed::upgraded(), Feed::upgraded());
+        let mut eager = Feed::upgraded();
+        let mut lazy = Feed::upgraded();
         for step in 0..COMMANDS {
             let newest = eager.store.view().revision().0;
             let command = generator.command(newest, eager.index.0);
@@ -241,7 +243,8 @@ fn the_same_log_gives_the_same_state() {
             while !eager.store.run_compaction() {}
             eager.store.publish();
         }
-        let (eager_view, lazy_view) = (eager.view(), lazy.view());
+        let eager_view = eager.view();
+        let lazy_view = lazy.view();
         for revision in lazy_view.compacted().0.max(1)..=lazy_view.revision().0 {
             assert_eq!(
                 eager_view.hash_kv(revision),

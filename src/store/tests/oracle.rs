@@ -245,7 +245,8 @@ impl Oracle {
                 if self.leases.contains_key(&request.id) {
                     return Err(Rejected::LeaseExists);
                 }
-                let (id, ttl) = (request.id, request.ttl);
+                let id = request.id;
+                let ttl = request.ttl;
                 let lease = Lease { ttl, remaining: 0, granted: Index(self.entries) };
                 self.leases.insert(id, lease);
                 let header = header(self.revision());

@@ -120,7 +120,8 @@ fn answer(feed: &mut Feed, block: &[&str]) -> String {
 fn operation(block: &[&str]) -> Request {
     let mut words = block[0].split_whitespace();
     let name = words.next().expect("a command");
-    let (mut places, mut options) = (Vec::new(), Vec::new());
+    let mut places = Vec::new();
+    let mut options = Vec::new();
     for word in words {
         let is_option = word.contains('=')
             || ["prev_kv", "ignore_value", "ignore_lease", "keys_only", "count_only"]

@@ -76,7 +76,8 @@ fn a_slice_keeps_to_its_budget() {
     for sort_target in [0, 1] {
         let request = RangeRequest { sort_target, ..range("key", "\0") };
         let mut scan = RangeScan::new(view.clone(), &request).expect("readable");
-        let (mut out, mut steps) = (BytesMut::new(), 1);
+        let mut out = BytesMut::new();
+        let mut steps = 1;
         while scan.step(BUDGET, &mut out) == Step::More {
             assert!(out.len() <= BYTES_MAX, "{} bytes", out.len());
             out.clear();
@@ -98,7 +99,8 @@ fn counting_an_old_revision_is_sliced() {
     let whole = RangeRequest { count_only: false, ..request.clone() };
     let expected = view.range(&whole).expect("readable").count;
     let mut scan = RangeScan::new(view, &request).expect("readable");
-    let (mut out, mut steps) = (BytesMut::new(), 1);
+    let mut out = BytesMut::new();
+    let mut steps = 1;
     let tail = loop {
         match scan.step(1, &mut out) {
             Step::More => steps += 1,

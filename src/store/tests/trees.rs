@@ -12,7 +12,8 @@ use crate::Store;
 use crate::storage::{self, CHECKPOINT_FILE, Failure, Stream};
 
 fn random_feed(seed: u64, entries: u64) -> Feed {
-    let (mut feed, mut generator) = (Feed::upgraded(), Generator::new(seed));
+    let mut feed = Feed::upgraded();
+    let mut generator = Generator::new(seed);
     for index in 0..entries {
         let command = generator.command(feed.view().revision().0, index);
         // The store may reject it.
@@ -56,7 +57,8 @@ fn crashes<T>(disk: &MemoryDisk, work: impl Future<Output = T>) -> bool {
 fn files_and_streams_keep_all_data() {
     for seed in 0..24 {
         let mut feed = random_feed(seed, [0, 5, 60, 300][seed as usize % 4]);
-        let (disk, view) = (tree_of(&feed), feed.store.view());
+        let disk = tree_of(&feed);
+        let view = feed.store.view();
         assert_eq!(disk.names(), [CHECKPOINT_FILE]);
         let read = Store::open(block_on(storage::read(&disk, &mut Vec::new())).unwrap()).unwrap();
         let of_tree = block_on(Stream::of_tree(&MemoryDisk::new(512), &view, 1)).unwrap();
@@ -72,8 +74,10 @@ fn files_and_streams_keep_all_data() {
 #[test]
 fn a_power_cut_in_a_conversion_loses_nothing() {
     let mut feed = random_feed(1, 60);
-    let (tree, files) = (tree_of(&feed), tree_of(&feed));
-    let (view, expected) = (open(&files).view(), contents(&mut feed.store));
+    let tree = tree_of(&feed);
+    let files = tree_of(&feed);
+    let view = open(&files).view();
+    let expected = contents(&mut feed.store);
     for (before, is_upgrade) in [(tree, true), (files, false)] {
         for cut in 0.. {
             let disk = before.copy();

@@ -13,10 +13,12 @@ fn list(view: &View, prefix: &[u8]) -> Vec<String> {
     let mut lines = Vec::new();
     let end = for_each_version(view, prefix, |version| {
         let value = version.value.map_or("deleted".to_owned(), |it| {
-            let (created, version) = (it.create_revision, it.version);
+            let created = it.create_revision;
+            let version = it.version;
             format!("{created} {version} {}", it.value.to_bytes().escape_ascii())
         });
-        let (key, revision) = (version.key.escape_ascii(), version.mod_revision);
+        let key = version.key.escape_ascii();
+        let revision = version.mod_revision;
         lines.push(format!("{key} {revision}.{} {value}", version.sub));
         ControlFlow::<()>::Continue(())
     });

@@ -120,7 +120,8 @@ impl Assembly {
             let wrong = Mismatch::new("the rest of the stream", "no more chunks");
             return Err(self.error(begin, &wrong.into()));
         };
-        let (header, free) = (&builder.header, builder.next);
+        let header = &builder.header;
+        let free = builder.next;
         let pages = full_set(free, header.version);
         let meta = Meta {
             format: header.format,
@@ -175,10 +176,12 @@ impl Assembly {
                 false => Ok(false),
             };
         }
-        let (expected, pages) = (self.intake.checksum.clone(), builder.pages());
+        let expected = self.intake.checksum.clone();
+        let pages = builder.pages();
         let Some(end) = self.intake.take(END_BYTES) else { return Ok(false) };
         check_end(end, pages, expected)?;
-        let (records, promised) = (builder.records, builder.header.records);
+        let records = builder.records;
+        let promised = builder.header.records;
         if records != promised {
             return Err(Mismatch::new(format!("{promised} records"), records).into());
         }
@@ -196,7 +199,8 @@ fn check_end(found: &[u8], pages: u64, mut checksum: crc32fast::Hasher) -> Resul
         return Err(Mismatch::new(format!("the end after {pages} pages, {}", show(&end)), found));
     }
     checksum.update(&end);
-    let (expected, found) = (checksum.finalize(), u32_at(found, END_CRC_AT));
+    let expected = checksum.finalize();
+    let found = u32_at(found, END_CRC_AT);
     if expected != found {
         let show = |crc| format!("a stream of checksum {crc:08x}");
         return Err(Mismatch::new(show(expected), show(found)));
@@ -338,8 +342,9 @@ impl Builder {
         let id = self.run(run, bytes)?;
         let frame = self.stack.last_mut().expect("invariant: a page refers to the run");
         let key = &bytes[RUN_HEADER_BYTES..RUN_HEADER_BYTES + run.len as usize];
-        let (page, inline_max, prefix) =
-            (frame.page, frame.inline_max(), frame.node.key(frame.cell).part());
+        let page = frame.page;
+        let inline_max = frame.inline_max();
+        let prefix = frame.node.key(frame.cell).part();
         ensure!(key.len() > inline_max, page, "a short key in its cell", "in a run");
         ensure!(key.starts_with(prefix), page, "the run's first bytes", show(prefix));
         self.order.check_next(frame, key)?;
@@ -364,7 +369,8 @@ impl Builder {
         let len = u32_at(bytes, RUN_LEN_AT);
         ensure!(len == run.len, page, format!("a run of {} bytes", run.len), len);
         self.check_version(page, u64_at(bytes, RUN_VERSION_AT))?;
-        let (id, begin) = (self.allocate(page, run_pages(len as usize))?, self.out.len());
+        let id = self.allocate(page, run_pages(len as usize))?;
+        let begin = self.out.len();
         self.out.extend_from_slice(bytes);
         seal(id, &mut self.out[begin..]);
         Ok(id)
@@ -401,7 +407,8 @@ impl Builder {
                         ensure!(is_empty, frame.page, "an empty first separator", key.len());
                     }
                     CellKey::Inline(key) => {
-                        let (max, len) = (frame.inline_max(), key.len());
+                        let max = frame.inline_max();
+                        let len = key.len();
                         ensure!(len <= max, frame.page, format!("a key up to {max}"), len);
                         self.order.check_next(frame, key)?;
                     }

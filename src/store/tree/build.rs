@@ -149,7 +149,8 @@ impl Build {
 
     fn end_leaf(&mut self) {
         let leaf = std::mem::replace(&mut *self.leaf, Node::new(Kind::Leaf, VERSION));
-        let (page, separator) = (self.add_node(&leaf), std::mem::take(&mut self.separator));
+        let page = self.add_node(&leaf);
+        let separator = std::mem::take(&mut self.separator);
         self.add_child(0, Child { separator, page, counted: leaf.sum() });
     }
 
@@ -194,7 +195,8 @@ impl Build {
     }
 
     fn add_run(&mut self, data: &[u8]) -> RunRef {
-        let (page, begin) = (self.next, self.out.len());
+        let page = self.next;
+        let begin = self.out.len();
         write_run(data, VERSION, page, &mut self.out);
         self.next.0 += ((self.out.len() - begin) / PAGE_BYTES) as u64;
         let len = u32::try_from(data.len()).expect("invariant: keys and values are bounded");

@@ -83,7 +83,8 @@ impl Map {
     /// Verifies the checksum and the type of page `id`. A checksum alone would accept the stale page that a lost write leaves.
     pub(super) fn verify_as(&self, shape: Shape, id: PageId) -> Result<(), Damage> {
         self.try_verify(id).map_err(|mismatch| mismatch.at(id))?;
-        let (is_run, kind) = (shape == Shape::Run, self.header(id).kind());
+        let is_run = shape == Shape::Run;
+        let kind = self.header(id).kind();
         if is_run == (kind == KIND_RUN) {
             return Ok(());
         }
@@ -114,7 +115,8 @@ impl Map {
         if ![KIND_LEAF, KIND_BRANCH, KIND_RUN].contains(&kind) {
             return Err(Mismatch::new("a leaf, a branch or a run", format!("kind {kind}")));
         }
-        let (version, newest) = (header.version(), self.version_max);
+        let version = header.version();
+        let newest = self.version_max;
         if version > newest {
             let expected = format!("a page of publication {newest} or before");
             return Err(Mismatch::new(expected, format!("one of publication {version}")));

@@ -34,7 +34,8 @@ impl Tree {
 }
 
 fn damaged(map: &Map, page: u64, what: String) -> Failure {
-    let (file, offset) = (map.name().to_owned(), page.saturating_mul(PAGE_BYTES as u64));
+    let file = map.name().to_owned();
+    let offset = page.saturating_mul(PAGE_BYTES as u64);
     Failure::Damaged(Box::new(urd_engine::Damage { file, offset, what }))
 }
 

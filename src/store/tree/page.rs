@@ -247,7 +247,8 @@ impl Node {
     /// Fills the slot of the cell just appended with the four bytes of its `key` that follow the page's common key prefix.
     /// Shortens that prefix if `key` does not share it.
     fn index_key(&mut self, key: &[u8]) {
-        let (first, index) = (self.first_compared(), self.count() - 1);
+        let first = self.first_compared();
+        let index = self.count() - 1;
         if index == first {
             return self.set_common_len(key.len().min(COMMON_BYTES_MAX));
         }
@@ -273,12 +274,14 @@ impl Node {
             self.gap().len() >= len + SLOT_BYTES,
             "invariant: the caller begins another page when this one is full"
         );
-        let (index, at) = (self.count(), self.heap_start() - len);
+        let index = self.count();
+        let at = self.heap_start() - len;
         self.put_u16(slot_at(index) + SLOT_OFFSET_AT, at);
         self.put_u16(CELLS_AT, index + 1);
         self.put_u16(HEAP_START_AT, at);
         // Record in the header that cells were inserted in ascending order. Earlier releases use this hint to split the page.
-        let (rising, falling) = (index.min(3), usize::from(index == 0));
+        let rising = index.min(3);
+        let falling = usize::from(index == 0);
         self.put_u16(TREND_AT, index | rising << 12 | falling << 14);
         &mut self.bytes[at..at + len]
     }

@@ -14,7 +14,8 @@ pub struct Cursor<'a> {
 impl Tree {
     /// The records from `key` on.
     pub fn records(&self, key: &[u8]) -> Cursor<'_> {
-        let (mut node, mut path) = (self.map.node(self.meta.root), Vec::with_capacity(4));
+        let mut node = self.map.node(self.meta.root);
+        let mut path = Vec::with_capacity(4);
         while node.kind() == Kind::Branch {
             let index = self.count_while(node, |separator| separator <= key).max(1);
             path.push((node, index));
@@ -25,7 +26,8 @@ impl Tree {
     }
 
     fn count_while(&self, node: &Node, is_before: impl Fn(&[u8]) -> bool) -> usize {
-        let (mut low, mut high) = (0, node.count());
+        let mut low = 0;
+        let mut high = node.count();
         while low < high {
             let middle = low.midpoint(high);
             match is_before(self.key(node, middle)) {

@@ -140,7 +140,8 @@ impl Header {
                 return Err(Mismatch::new(format!("{what} {expected}"), found));
             }
         }
-        let (expected, found) = (crc32fast::hash(&bytes[..CRC_AT]), u32_at(bytes, CRC_AT));
+        let expected = crc32fast::hash(&bytes[..CRC_AT]);
+        let found = u32_at(bytes, CRC_AT);
         if expected != found {
             let show = |crc| format!("checksum {crc:08x}");
             return Err(Mismatch::new(show(expected), show(found)));

@@ -31,7 +31,8 @@ pub(super) fn node(page: PageId, body: &[u8; BODY_BYTES]) -> Result<Box<Node>, D
         format!("a common prefix up to {COMMON_BYTES_MAX}"),
         common
     );
-    let (cells, start) = (u16_at(body, CELLS_AT), u16_at(body, HEAP_START_AT));
+    let cells = u16_at(body, CELLS_AT);
+    let start = u16_at(body, HEAP_START_AT);
     let slots_end = HEADER_BYTES + cells * SLOT_BYTES;
     ensure!(slots_end <= BODY_BYTES, page, "slots within the page", format!("{cells} cells"));
     ensure!(
@@ -40,7 +41,8 @@ pub(super) fn node(page: PageId, body: &[u8; BODY_BYTES]) -> Result<Box<Node>, D
         format!("cells from {slots_end} on, up to {BODY_BYTES}"),
         start
     );
-    let (gap, holes) = (start - slots_end, u16_at(body, HOLES_AT));
+    let gap = start - slots_end;
+    let holes = u16_at(body, HOLES_AT);
     ensure!(gap + holes <= USABLE_BYTES, page, "holes within the page", holes);
     for cell in 0..cells {
         let at = u16_at(body, HEADER_BYTES + cell * SLOT_BYTES + SLOT_OFFSET_AT);
@@ -59,7 +61,8 @@ pub(super) fn node(page: PageId, body: &[u8; BODY_BYTES]) -> Result<Box<Node>, D
 /// Validates the flags and lengths of a leaf page's record. `bytes` runs from the record to the end of the page.
 fn leaf_cell(page: PageId, bytes: &[u8]) -> Result<(), Damage> {
     ensure!(bytes.len() >= LEAF_HEAD_BYTES, page, "a record", "the end of the page");
-    let (flags, value_len) = (bytes[0], u16_at(bytes, VALUE_LEN_AT));
+    let flags = bytes[0];
+    let value_len = u16_at(bytes, VALUE_LEN_AT);
     let known = FLAG_COUNTED | FLAG_KEY_IN_RUN | FLAG_VALUE_IN_RUN;
     ensure!(flags & !known == 0, page, "a record's flags", flags);
     let is_run = flags & FLAG_VALUE_IN_RUN != 0;
@@ -83,7 +86,8 @@ fn branch_cell(page: PageId, bytes: &[u8]) -> Result<(), Damage> {
 /// its inline prefix plus the reference to those pages.
 fn key_len(page: PageId, cell: &[u8]) -> Result<usize, Damage> {
     const IN_RUN: usize = KEY_PREFIX_BYTES + RUN_REF_BYTES;
-    let (is_run, len) = (cell[0] & FLAG_KEY_IN_RUN != 0, u16_at(cell, KEY_LEN_AT));
+    let is_run = cell[0] & FLAG_KEY_IN_RUN != 0;
+    let len = u16_at(cell, KEY_LEN_AT);
     ensure!(!is_run || len == IN_RUN, page, format!("a key part of {IN_RUN} bytes"), len);
     Ok(len)
 }
@@ -94,10 +98,12 @@ fn check_heads(id: PageId, node: &Node) -> Result<(), Damage> {
     let common = node.common_len();
     let first = usize::from(node.kind() == Kind::Branch);
     for index in first..node.count() {
-        let (key, other) = (node.key(index).part(), node.key(first).part());
+        let key = node.key(index).part();
+        let other = node.key(first).part();
         let shares = key.len() >= common && key[..common] == other[..common];
         ensure!(shares, id, format!("{common} first bytes as {}", show(other)), show(key));
-        let (expected, found) = (Head::new(key, common), node.head(index));
+        let expected = Head::new(key, common);
+        let found = node.head(index);
         ensure!(found == expected, id, format!("{expected:?}"), format!("{found:?}"));
     }
     Ok(())

@@ -12,7 +12,8 @@ impl Tree {
     /// # Errors
     /// The first damage.
     pub fn verify(&self) -> Result<(), Damage> {
-        let (mut seen, mut records) = (vec![false; self.map.end().0 as usize], 0);
+        let mut seen = vec![false; self.map.end().0 as usize];
+        let mut records = 0;
         let mut waiting = vec![(Shape::Node, self.meta.root, self.meta.depth)];
         while let Some((shape, id, depth)) = waiting.pop() {
             self.map.verify_as(shape, id)?;

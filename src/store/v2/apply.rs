@@ -45,7 +45,8 @@ impl Progress {
         work: &mut usize,
     ) -> Poll<Box<Outcome>> {
         if self.outcome.is_none() {
-            let (now, bound) = (request.now, request.history);
+            let now = request.now;
+            let bound = request.history;
             let mut change = Change { engine, numbers, now, bound, content: &mut self.content };
             let outcome = change.request(request);
             numbers.counts.of(request.action()).count(outcome.is_ok());
@@ -72,7 +73,8 @@ impl Progress {
             if *work == 0 {
                 return Poll::Pending;
             }
-            let (now, bound) = (request.cutoff, request.history);
+            let now = request.cutoff;
+            let bound = request.history;
             let mut change = Change { engine, numbers, now, bound, content: &mut self.content };
             let next = (self.removed < request.nodes_max).then(|| change.first_expired());
             let Some(path) = next.flatten() else { return Poll::Ready(self.events) };

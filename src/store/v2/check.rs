@@ -87,7 +87,8 @@ fn expirations(view: &View, expiring: u64, fault: &mut impl FnMut(String)) {
 
 fn events(view: &View, fault: &mut impl FnMut(String)) {
     let Numbers { index, first, bytes, .. } = *view.v2();
-    let (mut found, mut last) = (0, None);
+    let mut found = 0;
+    let mut last = None;
     for (key, value) in view.snapshot().cursor_at(&keys::history(0)) {
         let Some(at) = keys::history_key(key) else { break };
         found += (key.len() + value.len()) as u64;

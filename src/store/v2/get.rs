@@ -81,7 +81,8 @@ impl Listing {
     pub fn step(&mut self, nodes_max: usize) -> Option<Event> {
         let Self { view, recursive, now, next, end, open, bytes, nodes } = self;
         let mut cursor = view.snapshot().cursor_in(next, end.clone());
-        let (mut seen, bytes_max) = (0, *bytes + RANGE_SLICE_BYTES);
+        let mut seen = 0;
+        let bytes_max = *bytes + RANGE_SLICE_BYTES;
         while let Some((key, value)) = cursor.next() {
             if seen == nodes_max || *bytes >= bytes_max {
                 next.clear();

@@ -218,6 +218,7 @@ pub(super) fn event(index: u64, record: &[u8]) -> Option<Event> {
     let body = Body::decode(record).ok()?;
     let action = Action::try_from(head.action).ok()?;
     let with_key = |node| Node { key: head.key.clone(), ..node };
-    let (node, prev_node) = (with_key(body.node?), body.prev_node.map(with_key));
+    let node = with_key(body.node?);
+    let prev_node = body.prev_node.map(with_key);
     Some(Event { action, node, prev_node, index })
 }

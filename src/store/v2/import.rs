@@ -33,14 +33,16 @@ impl Store {
         let index = self.state.v2.index + 1;
         self.state.v2.index = index;
         let nothing = || {
-            let (key, dir) = ("/".to_owned(), true);
+            let key = "/".to_owned();
+            let dir = true;
             let node =
                 Node { key, dir, modified_index: index, created_index: index, ..Node::default() };
             Event { action: Action::Set, node, prev_node: None, index }
         };
         let refresh = refresh || event.is_none();
         let event = Event { index, ..event.unwrap_or_else(nothing) };
-        let (engine, v2) = (&mut self.engine, &mut self.state.v2);
+        let engine = &mut self.engine;
+        let v2 = &mut self.state.v2;
         history::add(engine, v2, &event, refresh, V2_HISTORY_EVENTS_DEFAULT);
     }
 
@@ -60,7 +62,8 @@ impl Store {
     /// prefix of [`Path::auth`]. Returns false if the node is invalid or exists already.
     pub fn put_v2_node(&mut self, node: &Node) -> bool {
         let path = Path::of_text(&node.key);
-        let (modified, created) = (node.modified_index, node.created_index);
+        let modified = node.modified_index;
+        let created = node.created_index;
         let is_sound = path.as_str() == node.key && !path.is_root() && !path.is_too_long();
         if !is_sound || created > modified || modified > self.state.v2.index {
             return false;

@@ -81,7 +81,8 @@ fn name_path(name: &[u8]) -> Option<String> {
 
 /// The key in the table of expirations for the node with the key `node`.
 pub(super) fn expiring(expiration: i64, created: u64, node: &[u8]) -> Vec<u8> {
-    let (expiration, created) = ((expiration ^ i64::MIN).to_be_bytes(), created.to_be_bytes());
+    let expiration = (expiration ^ i64::MIN).to_be_bytes();
+    let created = created.to_be_bytes();
     [&[V2_EXPIRING], &expiration[..], &created, node.get(1..).unwrap_or_default()].concat()
 }
 

@@ -59,7 +59,8 @@ impl Record {
 
     /// Stores this v2 node at `path`. A node with a TTL is also added to the table that orders nodes by expiration.
     pub(super) fn insert(&self, engine: &mut Engine, path: &str) {
-        let (key, mut value) = (keys::node(path), Vec::new());
+        let key = keys::node(path);
+        let mut value = Vec::new();
         self.write(&mut value);
         engine.insert(&key, &value);
         if let Some(expiration) = self.expiration {

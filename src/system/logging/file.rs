@@ -69,7 +69,8 @@ impl LogFile {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {}
             _ => {
                 if let Ok((file, id)) = open(&self.path, self.mode) {
-                    (self.file, self.id) = (file, id);
+                    self.file = file;
+                    self.id = id;
                 }
             }
         }
@@ -110,7 +111,8 @@ impl Write for LogFile {
         let bytes_max = rotation.file_bytes_max;
         let mut fitting = whole_lines(bytes, bytes_max.saturating_sub(size));
         if fitting == 0 && size > 0 {
-            let (clean, is_local_time) = (clean.clone(), rotation.is_local_time);
+            let clean = clean.clone();
+            let is_local_time = rotation.is_local_time;
             // If the file cannot be rotated, for example without permission for its directory, keep writing to it.
             if self.rotate(is_local_time).is_ok() {
                 // Wake the cleanup thread. A full channel means that a wake-up is already pending.
@@ -132,7 +134,8 @@ impl Write for LogFile {
 impl Rotating {
     fn start(path: &Path, rotation: Rotation) -> io::Result<Self> {
         let (clean, cleaned) = mpsc::sync_channel(1);
-        let (path, settings) = (path.to_owned(), rotation.clone());
+        let path = path.to_owned();
+        let settings = rotation.clone();
         urd_base::thread::spawn("log-rotation", move || {
             while let Ok(()) = cleaned.recv() {
                 if let Err(error) = clean_up(&path, &settings, SystemTime::now()) {

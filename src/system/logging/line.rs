@@ -131,8 +131,8 @@ impl Fields {
             Format::Json => {
                 let caller =
                     caller.map(|it| format!(r#","caller":{}"#, quoted(it))).unwrap_or_default();
-                let (message, comma) =
-                    (quoted(&self.message), if json.is_empty() { "" } else { "," });
+                let message = quoted(&self.message);
+                let comma = if json.is_empty() { "" } else { "," };
                 format!(
                     "{{\"level\":\"{level}\",\"ts\":\"{time}\"{caller},\"msg\":{message}{comma}{json}}}\n"
                 )

@@ -138,7 +138,8 @@ fn console_lines_are_columns() {
 
 #[test]
 fn every_output_gets_every_line_in_order() {
-    let (one, other) = (Kept::default(), Kept::default());
+    let one = Kept::default();
+    let other = Kept::default();
     let queue = queue(vec![Box::new(one.clone()), Box::new(other.clone())]);
     let mut expected = String::new();
     for number in 0..10_000 {
@@ -215,7 +216,9 @@ fn lines_missing_because_of_a_full_disk_are_counted() {
             Ok(())
         }
     }
-    let (space, kept, other) = (Arc::new(Mutex::new(6)), Kept::default(), Kept::default());
+    let space = Arc::new(Mutex::new(6));
+    let kept = Kept::default();
+    let other = Kept::default();
     let disk = Disk { space: Arc::clone(&space), kept: kept.clone() };
     let queue = queue(vec![Box::new(disk), Box::new(other.clone())]);
     for line in ["one\n", "two\n", "three\n"] {

@@ -48,7 +48,8 @@ pub(crate) async fn leader(
     let Some(asked) = responses.iter().position(Result::is_ok).map(|nth| &given[nth]) else {
         return Err(format!("--target-leader: no endpoint responds{}", errors(&responses)));
     };
-    let (path, request) = ("/etcdserverpb.Cluster/MemberList", MemberListRequest::default());
+    let path = "/etcdserverpb.Cluster/MemberList";
+    let request = MemberListRequest::default();
     let list = call::<_, MemberListResponse>(asked, path, &request, STATUS_TIMEOUT).await;
     let mut all = given.to_vec();
     let urls = list.iter().flat_map(|list| &list.members).flat_map(|member| &member.client_ur_ls);
@@ -66,7 +67,8 @@ pub(crate) async fn leader(
         Some(nth) => Ok((all[nth].clone(), all)),
         None => {
             let tried: Vec<&str> = all.iter().map(|endpoint| &*endpoint.authority).collect();
-            let (tried, errors) = (tried.join(", "), errors(&[list]) + &errors(&responses));
+            let tried = tried.join(", ");
+            let errors = errors(&[list]) + &errors(&responses);
             Err(format!("--target-leader: no leader responds at {tried}{errors}"))
         }
     }

@@ -137,7 +137,8 @@ impl Load {
 
     /// Counts an error of a step other than the measured requests, such as a compaction.
     pub(crate) fn failed(&self, error: &impl TryElsewhere, text: String) {
-        let (mut record, now_ns) = (self.record.borrow_mut(), self.arrivals.now_ns());
+        let mut record = self.record.borrow_mut();
+        let now_ns = self.arrivals.now_ns();
         match self.survives(error) {
             true => record.survived(now_ns, text),
             false => record.failed(now_ns, text),

@@ -51,7 +51,8 @@ fn main() -> ExitCode {
         complain("--spin has no effect");
     }
     let checked = cli.checked_endpoints().and_then(|endpoints| {
-        let (task, page) = (Task::new(&cli)?, Page::prepare(&cli.common, &endpoints)?);
+        let task = Task::new(&cli)?;
+        let page = Page::prepare(&cli.common, &endpoints)?;
         Ok((endpoints, task, page))
     });
     let (endpoints, task, page) = match checked {
@@ -99,7 +100,8 @@ fn benchmark(
             serde_json::to_string_pretty(report).map_err(|error| error.to_string())? + "\n"
         }
         Output::Text => {
-            let (precise, sample) = (cli.common.precise, cli.common.sample);
+            let precise = cli.common.precise;
+            let sample = cli.common.sample;
             text::Text { report, precise, sample }.to_string()
         }
     })?;

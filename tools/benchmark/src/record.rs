@@ -225,7 +225,9 @@ mod tests {
             true => record.failed(now, "error".into()),
             false => record.answered(now, due, 7),
         };
-        let (mut one, mut first, mut second) = (Record::new(), Record::new(), Record::new());
+        let mut one = Record::new();
+        let mut first = Record::new();
+        let mut second = Record::new();
         for (nth, event) in events.iter().enumerate() {
             add(&mut one, event);
             add(if nth % 2 == 0 { &mut first } else { &mut second }, event);
@@ -242,8 +244,11 @@ mod tests {
     #[test]
     fn kinds_span_from_the_first_begin_to_the_last_end() {
         let at = |ms| Instant::now() + std::time::Duration::from_millis(ms);
-        let (begin, middle, end) = (at(0), at(500), at(2000));
-        let (mut first, mut second) = (Record::new(), Record::new());
+        let begin = at(0);
+        let middle = at(500);
+        let end = at(2000);
+        let mut first = Record::new();
+        let mut second = Record::new();
         first.kind("event").ended(middle, end);
         second.kind("event").ended(begin, middle);
         second.kind("event").failed();

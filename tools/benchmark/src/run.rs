@@ -88,8 +88,10 @@ pub(crate) fn run(
         let mut record = Record::new();
         record.latencies = cli.common.page.report.is_some().then(Latencies::new);
         let plan = ThreadPlan { thread, threads, conns, lines, failover: failover.clone(), record };
-        let (task, compaction) = (task.clone(), compaction.take());
-        let (arrivals, gate) = (arrivals.clone(), gate.clone());
+        let task = task.clone();
+        let compaction = compaction.take();
+        let arrivals = arrivals.clone();
+        let gate = gate.clone();
         move || match task {
             Task::Alike(workload) => load_thread(plan, workload, compaction, arrivals, &gate),
             Task::Scenario(scenario) => site_thread(plan, scenario, arrivals, &gate),
@@ -139,7 +141,8 @@ fn lines(
     endpoints: &[Endpoint],
     paths: &[&'static str],
 ) -> Result<Vec<Vec<LinePlan>>, String> {
-    let (conns, clients) = (cli.common.conns as usize, cli.common.clients as usize);
+    let conns = cli.common.conns as usize;
+    let clients = cli.common.clients as usize;
     let threads = conns.min(cli.common.threads as usize);
     let dials = endpoints.iter().map(|endpoint| dial(cli, endpoint, paths));
     let dials: Vec<Dial> = dials.collect::<Result<_, String>>()?;

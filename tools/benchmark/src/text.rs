@@ -63,7 +63,8 @@ impl Text<'_> {
     }
 
     fn histogram(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let (fastest, slowest) = (self.report.latency.fastest, self.report.latency.slowest);
+        let fastest = self.report.latency.fastest;
+        let slowest = self.report.latency.slowest;
         let row_width = (slowest - fastest) as f64 / HISTOGRAM_ROWS as f64;
         let mut rows = [(0.0, 0); HISTOGRAM_ROWS + 1];
         for (nth, row) in rows.iter_mut().enumerate() {
@@ -94,7 +95,8 @@ impl Text<'_> {
         writeln!(f, "\nThroughput over time:")?;
         writeln!(f, "  second  requests/s  average ms  slowest ms  errors")?;
         for row in &self.report.over_time {
-            let (average, slowest) = (row.average_ns as f64, row.slowest_ns as f64);
+            let average = row.average_ns as f64;
+            let slowest = row.slowest_ns as f64;
             writeln!(
                 f,
                 "  {:6}  {:10}  {:10.3}  {:10.3}  {:6}",

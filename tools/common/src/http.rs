@@ -117,7 +117,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let timeouts = Timeouts { response: Duration::from_millis(20), ..DEFAULT };
-        let (tls, request) = (ClientTls::none(HTTP_1), HttpRequest::new("PUT", "/"));
+        let tls = ClientTls::none(HTTP_1);
+        let request = HttpRequest::new("PUT", "/");
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let error =
             runtime.block_on(async { send(&address, &tls, request, timeouts) }).unwrap_err();

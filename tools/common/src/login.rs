@@ -119,7 +119,8 @@ mod tests {
 
     fn credentials(user: &str, password: &str) -> Credentials {
         let ask = || Ok::<_, Infallible>(Secret("asked".into()));
-        let (user, password) = (Secret(user.into()), Secret(password.into()));
+        let user = Secret(user.into());
+        let password = Secret(password.into());
         let Ok(credentials) = Credentials::of_user(&user, &password, ask);
         credentials.if_complete()
     }

@@ -102,7 +102,8 @@ impl Member {
     pub fn runs(&mut self) -> bool {
         let runs = self.child.as_mut().is_some_and(|child| matches!(child.ended(), Ok(None)));
         if !runs {
-            (self.child, self.paused) = (None, false);
+            self.child = None;
+            self.paused = false;
         }
         runs
     }
@@ -132,7 +133,8 @@ impl Member {
     pub fn kill(&mut self) -> Instant {
         self.signal(Signal::KILL);
         let killed = Instant::now();
-        (self.child, self.paused) = (None, false);
+        self.child = None;
+        self.paused = false;
         killed
     }
 

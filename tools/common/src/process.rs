@@ -47,8 +47,9 @@ impl Child {
         })?;
         let pid = Pid::from_child(&child);
         running.insert(pid.as_raw_nonzero().get());
-        let (stdin, stdout, stderr) =
-            (child.stdin.take(), child.stdout.take(), child.stderr.take());
+        let stdin = child.stdin.take();
+        let stdout = child.stdout.take();
+        let stderr = child.stderr.take();
         Ok(Child { stdin, stdout, stderr, child, pid, has_ended: false })
     }
 

@@ -179,7 +179,8 @@ mod tests {
     use super::*;
 
     fn is_encrypted(tls: &ClientTls, endpoint: &str, first: &str) -> bool {
-        let (target, first) = (endpoint.parse().unwrap(), first.parse().unwrap());
+        let target = endpoint.parse().unwrap();
+        let first = first.parse().unwrap();
         tls.encryption(&target, &first).unwrap().is_some()
     }
 

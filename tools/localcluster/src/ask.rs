@@ -17,9 +17,11 @@ pub(crate) type Answer = Result<StatusResponse, String>;
 
 /// Requests the status of all running members at the same time. `None` for stopped and paused members.
 pub(crate) fn all(cluster: &Cluster) -> Result<Vec<Option<Answer>>, Failure> {
-    let (members, tls) = (&cluster.settings.members, &cluster.client_tls()?);
+    let members = &cluster.settings.members;
+    let tls = &cluster.client_tls()?;
     let running = members.iter().enumerate().filter(|(_, member)| member.state() == State::Running);
-    let (mut places, mut endpoints) = (Vec::new(), Vec::new());
+    let mut places = Vec::new();
+    let mut endpoints = Vec::new();
     for (nth, member) in running {
         let endpoint = Endpoint::new(&member.client_url(), tls);
         endpoints.push(endpoint.map_err(|error| Failure::Failed(error.to_string()))?);

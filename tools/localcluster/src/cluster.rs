@@ -105,7 +105,8 @@ impl Cluster {
     }
 
     pub(crate) fn save(&self) -> Result<(), Failure> {
-        let (path, fresh) = (self.dir.join(STATE_FILE), self.dir.join("cluster.json.new"));
+        let path = self.dir.join(STATE_FILE);
+        let fresh = self.dir.join("cluster.json.new");
         let write = || {
             let mut file = File::create(&fresh)?;
             file.write_all(serde_json::to_string_pretty(&self.settings)?.as_bytes())?;

@@ -67,7 +67,8 @@ impl Cluster {
         let all: Vec<_> =
             members.iter().map(|one| format!("{}={}", one.name, one.peer_url())).collect();
         let member = &members[nth];
-        let (client, peer) = (member.client_url(), member.peer_url());
+        let client = member.client_url();
+        let peer = member.peer_url();
         let data = self.data_dir(nth);
         let mut arguments = server::flags(&member.name, &data, [&client, &peer], &all.join(","));
         arguments.push("--initial-cluster-state=new".into());

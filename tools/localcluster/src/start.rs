@@ -53,7 +53,8 @@ pub(crate) fn run(dir: &Path, args: &Args, out: &mut impl Write) -> Result<(), F
     let all: Vec<usize> = (0..cluster.settings.members.len()).collect();
     for member in &cluster.settings.members {
         if let (State::Running | State::Paused, Some(process)) = (member.state(), &member.process) {
-            let (name, pid) = (&member.name, process.pid);
+            let name = &member.name;
+            let pid = process.pid;
             return Err(Failure::Refused(format!("{name}: already running, process {pid}")));
         }
     }

@@ -116,7 +116,8 @@ fn print_table(rows: &[Row], out: &mut impl Write) -> Result<(), Failure> {
 /// Formats `bytes` with a binary unit, such as `1.5 MiB`.
 fn size(bytes: i64) -> String {
     const UNITS: [&str; 4] = ["B", "KiB", "MiB", "GiB"];
-    let (mut number, mut unit) = (bytes as f64, 0);
+    let mut number = bytes as f64;
+    let mut unit = 0;
     while number >= 1024.0 && unit + 1 < UNITS.len() {
         number /= 1024.0;
         unit += 1;
@@ -147,7 +148,8 @@ mod tests {
             db_size: 20_480,
             ..StatusResponse::default()
         };
-        let (one, two) = (member("infra1", 2379), member("infra2", 22379));
+        let one = member("infra1", 2379);
+        let two = member("infra2", 22379);
         let rows = [row((&one, Some(Ok(status)))), row((&two, Some(Err("no response".into()))))];
         let mut out = Vec::new();
         print_table(&rows, &mut out).unwrap();

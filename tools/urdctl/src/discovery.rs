@@ -60,7 +60,8 @@ mod tests {
         let server = |is_encrypted, port| Server { is_encrypted, host: "a".to_owned(), port };
         let found = Found { servers: vec![server(true, 1), server(false, 2)], missing: Vec::new() };
         let judge = |is_insecure, found: &Found| {
-            let (domain, name) = ("example.com".to_owned(), String::new());
+            let domain = "example.com".to_owned();
+            let name = String::new();
             Discovery { domain, name, is_insecure }.judge(found)
         };
         assert_eq!(judge(true, &found).unwrap(), ["https://a:1", "http://a:2"]);

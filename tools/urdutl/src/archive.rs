@@ -96,7 +96,8 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut impl Write) -> Result<()
     let disk = PlainDisk::open(&tree_dir)
         .map_err(|error| Failure::Unusable(format!("open {}: {error}", tree_dir.display())))?;
     let restored = block_on(restore(&archive, moment, disk))?;
-    let (revision, time) = (restored.moment.revision, restored.moment.time);
+    let revision = restored.moment.revision;
+    let time = restored.moment.time;
     let keys = restored.store.view().live_keys();
     member.finish(restored.store)?;
     Ok(writeln!(out, "restored revision {revision} of {time} with {keys} keys to {place}")?)

@@ -59,7 +59,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(), Failure> {
-    let (window, archive) = (args.window()?, args.location.open()?);
+    let window = args.window()?;
+    let archive = args.location.open()?;
     let spans = match archive.choice() {
         Err(NotArchived::Nothing) => Vec::new(),
         choice => choice.map_err(Failure::unusable)?.spans(),
@@ -72,7 +73,8 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
             NotArchived::Nothing
         )));
     }
-    let (scratch, mut last) = (create_scratch().map_err(unusable)?, None::<&Span>);
+    let scratch = create_scratch().map_err(unusable)?;
+    let mut last = None::<&Span>;
     for span in spans.iter().filter(|span| window.overlaps(span)) {
         let begin = span.begin().revision;
         if last.is_none() && begin > Revision(1) && !window.begins_after(span.begin()) {
@@ -137,7 +139,8 @@ fn print_span(
 
 impl Args {
     fn window(&self) -> Result<Window, Failure> {
-        let (first, last) = (self.from_revision.unwrap_or(1), self.to_revision.unwrap_or(i64::MAX));
+        let first = self.from_revision.unwrap_or(1);
+        let last = self.to_revision.unwrap_or(i64::MAX);
         let times = self.from_time.unwrap_or_default()..=self.to_time.unwrap_or(Time(u64::MAX));
         for (name, is_empty) in [("revision", first > last), ("time", times.is_empty())] {
             if is_empty {
@@ -155,7 +158,8 @@ impl Args {
 }
 
 fn text(time: Time, change: &Version<'_>, values: bool) -> String {
-    let (revision, key) = (change.mod_revision, quote(&change.key));
+    let revision = change.mod_revision;
+    let key = quote(&change.key);
     match change.value.map(|record| record.value) {
         None => format!("{time} {revision} DELETE {key}"),
         Some(value) if values => format!("{time} {revision} PUT {key} {}", value.with(quote)),

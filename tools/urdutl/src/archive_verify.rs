@@ -63,7 +63,8 @@ fn endpoint(text: &str) -> Result<Url, String> {
 }
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
-    let (source, client) = (args.location.open()?, args.connect()?);
+    let source = args.location.open()?;
+    let client = args.connect()?;
     warn_of_skipped(&source);
     // Request the cluster's hash first, since the cluster may compact the archive's newest revision during the restore.
     let newest = source.newest_span().map(|span| span.end().revision.0);
@@ -73,7 +74,8 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let disk = PlainDisk::open(scratch.path()).map_err(unusable)?;
     let mut restored = block_on(restore(&source, Target::Newest, disk))?;
     check_store(&restored.store)?;
-    let (revision, time) = (restored.moment.revision.0, restored.moment.time);
+    let revision = restored.moment.revision.0;
+    let time = restored.moment.time;
     let keys = restored.store.view().live_keys();
     writeln!(out, "restored revision {revision} of {time} with {keys} keys")?;
     let Some((client, mut theirs)) = client.zip(theirs.transpose()?) else {
@@ -100,7 +102,8 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
 }
 
 fn request_hash(client: &Client, revision: i64) -> Result<HashKvResponse, Failure> {
-    let (path, request) = ("/etcdserverpb.Maintenance/HashKV", HashKvRequest { revision });
+    let path = "/etcdserverpb.Maintenance/HashKV";
+    let request = HashKvRequest { revision };
     block_on(client.unary_within(HASH_TIMEOUT, path, request)).map_err(|status| {
         let reason = status.message();
         Failure::Unusable(format!("the cluster has no hash of revision {revision}: {reason}"))

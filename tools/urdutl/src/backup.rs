@@ -54,7 +54,8 @@ fn is_beside_member(snap: &Path) -> bool {
 }
 
 fn without_log(file: &Path, store: Store, accepts_loss: bool) -> Result<Store, Failure> {
-    let (file, revision) = (file.display(), store.view().revision());
+    let file = file.display();
+    let revision = store.view().revision();
     let text = format!(
         "{file} is a checkpoint of Urd at revision {revision}, and lacks the later writes, which are in the member's log"
     );

@@ -85,7 +85,8 @@ impl Faults {
 
 fn describe_log(log: &Log, out: &mut impl Write) -> Result<(), Failure> {
     let it = log.checked();
-    let (first, last) = (it.first, it.last);
+    let first = it.first;
+    let last = it.last;
     Ok(writeln!(
         out,
         "log: entries {first} to {last}, {} writes, {} segments",
@@ -97,7 +98,9 @@ fn describe_log(log: &Log, out: &mut impl Write) -> Result<(), Failure> {
 fn check_checkpoint(engine: Engine, out: &mut impl Write) -> Result<Store, Failure> {
     let sizes = engine.statistics();
     let store = verified(engine)?;
-    let (number, index, pages) = (sizes.checkpoint, store.applied(), sizes.bytes.div_ceil(4096));
+    let number = sizes.checkpoint;
+    let index = store.applied();
+    let pages = sizes.bytes.div_ceil(4096);
     match sizes.records {
         0 => writeln!(out, "checkpoint: none")?,
         records => writeln!(
@@ -113,7 +116,8 @@ fn check_entries(log: &Log, stamp: Stamp, faults: &mut Faults) -> Result<(), Fai
     let entries = log.entries();
     let mut last_term = 0;
     for_each_entry(&entries, entries.first(), entries.last(), |entry| {
-        let (index, term) = (entry.index, entry.term);
+        let index = entry.index;
+        let term = entry.term;
         if index == stamp.index.0 + 1 {
             last_term = last_term.max(stamp.term.0);
         }

@@ -88,6 +88,8 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let owner = Owner { member: identity.member_id, cluster: identity.cluster_id };
     let view = store.view();
     new_member::write(&view, owner, !args.without_v2, &args.to).map_err(Failure::unusable)?;
-    let (revision, keys, place) = (view.revision(), view.live_keys(), args.to.display());
+    let revision = view.revision();
+    let keys = view.live_keys();
+    let place = args.to.display();
     Ok(writeln!(out, "exported revision {revision} with {keys} keys to {place}")?)
 }

@@ -54,7 +54,9 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
 fn of_file(file: &Path, rev: i64) -> Result<Row, Failure> {
     let store = restore::read(&backup::open(file, false)?, 0);
     let found = store.map_err(|error| backup::failure(file, error))?.view().hash_kv(rev)?;
-    let (hash, revision, compacted) = (found.hash, found.revision, found.compact_revision);
+    let hash = found.hash;
+    let revision = found.revision;
+    let compacted = found.compact_revision;
     let named = |names: [&'static str; 3]| {
         let values = [hash.to_string(), revision.to_string(), compacted.to_string()];
         names.into_iter().zip(values).collect()

@@ -65,7 +65,9 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         .map_err(|error| Error::database(&source.path, error))?;
     let member = NewMember::begin(target(args, source.log.owner.member, &report)?.resolve()?)?;
     let view = store.view();
-    let (revision, keys, index) = (view.revision(), view.live_keys(), view.v2_index());
+    let revision = view.revision();
+    let keys = view.live_keys();
+    let index = view.v2_index();
     let mut v2_nodes = 0_u64;
     view.v2_for_each_node(|_| v2_nodes += 1);
     drop(view);
@@ -111,7 +113,8 @@ pub(crate) fn cluster_of_one(name: &str, urls: &str) -> String {
 }
 
 fn flags_needed(own: Option<&Member>, report: &Report) -> String {
-    let (members, last) = (report.members.len(), report.last);
+    let members = report.members.len();
+    let last = report.last;
     let mut text = format!(
         "the member belonged to a cluster of {members}, and its data begin a new one: give --name, --initial-cluster and \
          --initial-advertise-peer-urls, as for a first start"

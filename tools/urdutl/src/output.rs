@@ -60,7 +60,8 @@ impl Row {
             columns().map(|(head, _, width)| format!("│ {head:^width$} ")).collect();
         let cells: String =
             columns().map(|(_, cell, width)| format!("│ {cell:>width$} ")).collect();
-        let (top, below) = (rule(["┌", "┬", "┐"]), rule(["├", "┼", "┤"]));
+        let top = rule(["┌", "┬", "┐"]);
+        let below = rule(["├", "┼", "┤"]);
         format!("{top}{heads}│\n{below}{cells}│\n{}", rule(["└", "┴", "┘"]))
     }
 }

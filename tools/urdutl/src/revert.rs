@@ -28,8 +28,10 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
-    let (path, wal_dir) = (&args.directories.data_dir, args.directories.wal_dir.as_deref());
-    let (data_dir, place) = (DataDir::open_existing(path)?, path.display());
+    let path = &args.directories.data_dir;
+    let wal_dir = args.directories.wal_dir.as_deref();
+    let data_dir = DataDir::open_existing(path)?;
+    let place = path.display();
     if data_dir.is_of_earlier_release() {
         let text = format!("{place} is from an earlier release: start this release on it once");
         return Err(Failure::Unusable(text));
@@ -60,7 +62,8 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
 fn read(member: &Member) -> Result<back::Member, Failure> {
     let missing = || Failure::Unusable("the data directory has no member".to_owned());
     let identity = member.identity()?.ok_or_else(missing)?;
-    let (log, mut store) = (member.log()?, member.store()?);
+    let log = member.log()?;
+    let mut store = member.store()?;
     crate::member::replay(Some(&identity), &log, &mut store)?;
     crate::member::check_store(&store)?;
     Ok(back::Member::new(identity, &log, store)?)

@@ -43,7 +43,8 @@ pub(crate) fn command(request: &Command) -> String {
             format!("lease expiry as_of={} ids=[{}]", request.as_of, ids.join(" "))
         }
         Command::Alarm(request) => {
-            let (action, alarm) = (request.action().as_str_name(), request.alarm().as_str_name());
+            let action = request.action().as_str_name();
+            let alarm = request.alarm().as_str_name();
             format!("alarm {} {alarm} member={:x}", action.to_lowercase(), request.member_id)
         }
         Command::MemberAdd(request) => {
@@ -56,7 +57,9 @@ pub(crate) fn command(request: &Command) -> String {
             format!("member update id={:x} peers={:?}", request.id, request.peer_ur_ls)
         }
         Command::MemberPublish(published) => {
-            let (id, name, clients) = (published.id, &published.name, &published.client_ur_ls);
+            let id = published.id;
+            let name = &published.name;
+            let clients = &published.client_ur_ls;
             format!("member publish id={id:x} name={name:?} clients={clients:?}")
         }
         Command::V2(request) => v2(request),
@@ -88,7 +91,8 @@ fn mirror(request: &mirror::MirrorRequest) -> String {
         Step::Changes(request) => {
             let last = request.changes.last().map_or(request.after, |change| change.revision);
             let more = if request.has_more { " has_more" } else { "" };
-            let (after, changes) = (request.after, request.changes.len());
+            let after = request.after;
+            let changes = request.changes.len();
             format!("copy changes={changes} after={after} to={last} part={}{more}", request.part)
         }
         Step::Copied(_) => "copy end of snapshot".to_owned(),
@@ -208,7 +212,8 @@ fn bounds(first: &[u8], end: &[u8]) -> String {
 
 /// The text of a transaction: the number of comparisons, and the operations of both branches.
 fn txn(request: &TxnRequest) -> String {
-    let (compares, success) = (request.compare.len(), operations(&request.success));
+    let compares = request.compare.len();
+    let success = operations(&request.success);
     format!("txn compares={compares} then=[{success}] else=[{}]", operations(&request.failure))
 }
 
@@ -234,7 +239,8 @@ mod tests {
     use super::*;
 
     fn put_request() -> PutRequest {
-        let (key, value) = (Bytes::from_static(b"a\0\""), Bytes::from_static(b"12345"));
+        let key = Bytes::from_static(b"a\0\"");
+        let value = Bytes::from_static(b"12345");
         PutRequest { key, value, lease: 255, ..PutRequest::default() }
     }
 

@@ -142,7 +142,8 @@ fn restore(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failure> {
     let mut store = store?;
     history::restore(&database, &mut store).map_err(failed)?;
     let view = store.view();
-    let (revision, keys) = (view.revision(), view.live_keys());
+    let revision = view.revision();
+    let keys = view.live_keys();
     drop(view);
     member.finish(store)?;
     Ok(writeln!(out, "restored revision {revision} with {keys} keys to {place}")?)

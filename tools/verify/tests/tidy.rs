@@ -240,7 +240,8 @@ fn blank(text: &str) -> String {
 }
 
 fn block_comment_length(rest: &str) -> usize {
-    let (mut depth, mut at) = (0_usize, 0);
+    let mut depth = 0_usize;
+    let mut at = 0;
     while let Some(here) = rest.get(at..).filter(|here| !here.is_empty()) {
         if here.starts_with("/*") {
             depth += 1;
@@ -346,7 +347,8 @@ fn first_names(path: &str) -> Vec<String> {
             .collect();
     };
     let mut names = Vec::new();
-    let (mut depth, mut name) = (1_usize, Some(String::new()));
+    let mut depth = 1_usize;
+    let mut name = Some(String::new());
     for character in group.chars() {
         match character {
             '{' => depth += 1,
@@ -401,7 +403,8 @@ struct Module<'a> {
 
 impl<'a> Module<'a> {
     fn parse(code: &'a str) -> Self {
-        let (mut module, mut rest) = (Self::default(), code);
+        let mut module = Self::default();
+        let mut rest = code;
         let mut before = "";
         while let Some(at) = rest.find(is_of_word) {
             let is_public = rest[..at].contains(')') || before == "pub";
@@ -636,7 +639,8 @@ fn unclear_words(path: &str, text: &str) -> Vec<String> {
         let prose: String = line.to_lowercase().split('`').step_by(2).collect::<Vec<_>>().join("`");
         for (unclear, instead) in UNCLEAR {
             let is_there = prose.match_indices(unclear).any(|(at, _)| {
-                let (before, after) = (&prose[..at], &prose[at + unclear.len()..]);
+                let before = &prose[..at];
+                let after = &prose[at + unclear.len()..];
                 !before.ends_with(is_of_word) && !after.starts_with(is_of_word)
             });
             if is_there {
@@ -801,7 +805,8 @@ fn the_sources_are_tidy() {
     let mut files = Vec::new();
     files_below(&repository, ".rs", &mut files);
     assert!(files.len() > 20, "only {} files found in {}", files.len(), repository.display());
-    let (mut complaints, mut sources) = (Vec::new(), Vec::new());
+    let mut complaints = Vec::new();
+    let mut sources = Vec::new();
     for file in files {
         let text = fs::read_to_string(&file)
             .unwrap_or_else(|error| panic!("read {}: {error}", file.display()));

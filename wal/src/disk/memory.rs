@@ -627,7 +627,8 @@ impl MemoryFile {
         let polls = state.random.below(bound);
         if fault != Some(Fault::Drop) {
             let content = state.files.entry(self.inode).or_default();
-            let (offset, progress) = (offset as usize, Progress::InFlight);
+            let offset = offset as usize;
+            let progress = Progress::InFlight;
             let durability = self.durability;
             content.pieces.push(Piece { number, offset, data, durability, progress });
         }

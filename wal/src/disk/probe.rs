@@ -81,7 +81,8 @@ fn alignment(path: &Path) -> io::Result<Option<Alignment>> {
     if let Ok(status) = rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::DIOALIGN)
         && status.stx_mask & StatxFlags::DIOALIGN.bits() != 0
     {
-        let (offset, memory) = (status.stx_dio_offset_align, status.stx_dio_mem_align);
+        let offset = status.stx_dio_offset_align;
+        let memory = status.stx_dio_mem_align;
         return Ok((offset > 0).then_some(Alignment { offset, memory }));
     }
     // Without an alignment from `statx`, assume whole pages, provided that the file opens with `O_DIRECT`.

@@ -91,7 +91,8 @@ impl<T: Threads> RealDisk<T> {
     }
 
     async fn open_file(&self, name: &str, flags: OFlags) -> io::Result<RealFile<T>> {
-        let (path, mut options) = (self.0.path.join(name), OpenOptions::new());
+        let path = self.0.path.join(name);
+        let mut options = OpenOptions::new();
         options.write(true).mode(0o600).custom_flags(flags.bits() as i32);
         let file = Arc::new(self.0.threads.run(move || options.open(path)).await?);
         Ok(RealFile { file, disk: self.clone() })
@@ -203,7 +204,8 @@ impl<T: Threads> Disk for RealDisk<T> {
     }
 
     async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let (from, to) = (self.0.path.join(from), self.0.path.join(to));
+        let from = self.0.path.join(from);
+        let to = self.0.path.join(to);
         self.0.threads.run_in_order(move || fs::rename(from, to)).await
     }
 

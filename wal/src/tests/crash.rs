@@ -165,7 +165,8 @@ impl Run {
     }
 
     fn change(&mut self) {
-        let (first, last) = (self.log.first_index(), self.log.last_index());
+        let first = self.log.first_index();
+        let last = self.log.last_index();
         let mut hard_state = None;
         let some = 1 + self.random.u64(..3);
         let back = self.random.u64(..5);

@@ -83,7 +83,8 @@ fn a_write_that_waits_for_space_is_durable_only_after_it_was_repeated() {
 /// Tests the simulated disk: a flush covers only what was written before it began.
 #[test]
 fn a_flush_covers_what_was_written_before_it_began() {
-    let (disk, mut was_late) = (MemoryDisk::new(BLOCK), false);
+    let disk = MemoryDisk::new(BLOCK);
+    let mut was_late = false;
     disk.set_flush_latency(20);
     let block = |byte| vec![byte; BLOCK as usize];
     for round in 1..=20_u8 {

@@ -161,7 +161,8 @@ fn a_frame_of_another_write_breaks_the_chain() {
     drop(log);
     let name = "0000000000000001.segment";
     let mut bytes = disk.bytes(name);
-    let (first, second) = (4096 + 512, 4096 + 512 + 1024);
+    let first = 4096 + 512;
+    let second = 4096 + 512 + 1024;
     let old = bytes[first + 512..first + 1024].to_vec();
     assert_ne!(old, bytes[second + 512..second + 1024], "the chain makes them differ");
     bytes[second + 512..second + 1024].copy_from_slice(&old);

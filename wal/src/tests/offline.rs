@@ -49,7 +49,8 @@ fn reads_of_missing_entries_fail() {
     drop(filled(&disk));
     let offline = block_on(Offline::open(disk)).expect("opens");
     let entries = offline.entries();
-    let (first, last) = (entries.first(), entries.last());
+    let first = entries.first();
+    let last = entries.last();
     let trimmed = entries.read(first - 1, last, 1);
     assert!(matches!(trimmed, Err(ReadError::Trimmed { index, .. }) if index == first - 1));
     let beyond = entries.read(last + 1, last + 2, 1);
@@ -76,7 +77,8 @@ fn damage_is_reported_and_not_changed() {
 fn an_older_copy_does_not_reach_the_known_end() {
     let disk = MemoryDisk::new(BLOCK);
     let mut log = filled(&disk);
-    let (older, reached) = (disk.after_kill(0), log.durable_end());
+    let older = disk.after_kill(0);
+    let reached = log.durable_end();
     append(&mut log, 60, 61, 0, 700);
     let known = log.durable_end();
 

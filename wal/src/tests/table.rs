@@ -117,7 +117,9 @@ fn scenarios() -> Vec<Scenario> {
     let mut add = |name, disk: &MemoryDisk, case, verdict, last| {
         scenarios.push(Scenario { name, disk: disk.copy(), case, verdict, last });
     };
-    let (place, next, later) = (RunEnd::Blank, Next::Absent, Later::Nothing);
+    let place = RunEnd::Blank;
+    let next = Next::Absent;
+    let later = Later::Nothing;
 
     let (disk, _log) = begun();
     add("a process that died at rest", &disk, (place, next, later), Verdict::End, 5);

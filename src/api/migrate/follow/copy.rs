@@ -81,7 +81,8 @@ impl<M: Member> Follower<M> {
 
     /// Copies the users, leases and keys of a downloaded etcd snapshot into this cluster, by proposing them to raft.
     pub(super) async fn copy(&self, download: &Download) -> Result<(), Interruption> {
-        let (begun, database) = (Instant::now(), &download.database);
+        let begun = Instant::now();
+        let database = &download.database;
         let position = restore::position(database, 0)?;
         // Use the compacted revision that etcd has recorded (-1: none). The snapshot's oldest change does not show it, since
         // changes from before a compaction may remain.
@@ -103,7 +104,8 @@ impl<M: Member> Follower<M> {
         proposals.add(Step::Snapshot(snapshot)).await?;
         let leases = leases(database)?;
         for set in leases.chunks(LEASES_PER_ENTRY) {
-            let (set, gone) = (set.to_vec(), Vec::new());
+            let set = set.to_vec();
+            let gone = Vec::new();
             proposals.add(Step::Leases(Leases { set, gone })).await?;
         }
         if let Some(changes) = database.bucket(buckets::KEY.as_bytes())? {

@@ -59,7 +59,8 @@ impl Entries {
             let rest = self.changes.split_off(whole);
             let rest_bytes = self.bytes - whole_bytes;
             self.make(false);
-            (self.changes, self.bytes) = (rest, rest_bytes);
+            self.changes = rest;
+            self.bytes = rest_bytes;
         }
         if self.bytes + bytes > PART_BYTES && !self.changes.is_empty() {
             self.make(true);
@@ -97,16 +98,20 @@ impl Entries {
 
     fn make(&mut self, has_more: bool) {
         let changes = std::mem::take(&mut self.changes);
-        (self.bytes, self.whole) = (0, (0, 0));
+        self.bytes = 0;
+        self.whole = (0, 0);
         let last = changes.last().map_or(self.last, |change| change.revision);
-        let (after, part, source_revision) = (self.after, self.part, self.source_revision);
+        let after = self.after;
+        let part = self.part;
+        let source_revision = self.source_revision;
         let entry =
             Changes { after, changes, source_revision, part, has_more, piece: Bytes::new() };
         self.ready.push_back(entry);
         if has_more {
             self.part += 1;
         } else {
-            (self.after, self.part) = (last, 0);
+            self.after = last;
+            self.part = 0;
         }
     }
 }

@@ -52,7 +52,8 @@ impl<M: Member> Follower<M> {
         let mut next_warning = Instant::now();
         loop {
             let mut due = self.member.view().held_leases();
-            let (held, now) = (due.len(), Instant::now());
+            let held = due.len();
+            let now = Instant::now();
             self.member.record_held(held);
             if held == 0 {
                 // No lease waits for its expiry at etcd any more, and none will again. Idle until the caller drops this future.
@@ -85,7 +86,8 @@ impl<M: Member> Follower<M> {
     ) -> Result<(), Interruption> {
         let term = self.term_of_etcd().await?;
         let found = self.client.lease_times(ids.to_vec()).await?;
-        let (now, mut leases) = (Instant::now(), Vec::new());
+        let now = Instant::now();
+        let mut leases = Vec::new();
         for (&id, times) in ids.iter().zip(found) {
             // Only a negative TTL means that the lease has expired: etcd rounds towards zero, so a live lease may report 0.
             match u64::try_from(times.ttl) {

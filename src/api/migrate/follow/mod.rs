@@ -129,7 +129,8 @@ pub async fn run(member: impl Member, client: Client, directory: PathBuf) {
         uncopied: Cell::new(None),
     };
     follower.remove_leftover();
-    let (mut pause, mut failures) = (PAUSES.0, 0_u32);
+    let mut pause = PAUSES.0;
+    let mut failures = 0_u32;
     while !follower.member.is_stopping() {
         if is_finished(&follower.member.view()) {
             tracing::info!("the migration is finished: this cluster accepts writes");
@@ -146,7 +147,8 @@ pub async fn run(member: impl Member, client: Client, directory: PathBuf) {
             Interruption::NotLeading | Interruption::Phase => {}
             _ => {
                 if begun.elapsed() > 2 * PAUSES.1 {
-                    (pause, failures) = (PAUSES.0, 0);
+                    pause = PAUSES.0;
+                    failures = 0;
                 }
                 failures += 1;
                 follower.member.record_failure(interruption.to_string());

@@ -92,7 +92,8 @@ impl<M: Member> Follower<M> {
     async fn copy_compactions(&self, copied: i64) -> Result<(), Interruption> {
         let known = self.member.view().compacted().0;
         // Binary search for etcd's compacted revision: `gone` is compacted, `readable` and all later revisions are not.
-        let (mut gone, mut readable) = (known.max(1), copied);
+        let mut gone = known.max(1);
+        let mut readable = copied;
         if gone >= readable || self.is_readable(gone).await? {
             return Ok(());
         }
@@ -128,7 +129,8 @@ impl<M: Member> Follower<M> {
         let next = in_turn.next();
         self.checked_lease.set(next.map_or(i64::MIN, |next| next - 1));
         let found = self.client.lease_times(checked.iter().copied().collect()).await?;
-        let (mut set, mut gone) = (Vec::new(), Vec::new());
+        let mut set = Vec::new();
+        let mut gone = Vec::new();
         for (id, times) in checked.into_iter().zip(found) {
             // A lease exists at etcd if it has a granted TTL, even with no time left: with writes stopped, etcd cannot revoke it.
             match Some(times.granted_ttl).filter(|ttl| *ttl > 0) {

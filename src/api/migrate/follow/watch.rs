@@ -222,7 +222,8 @@ impl Gathering {
     /// Takes the changes that were received from etcd, divided into raft entries to propose.
     fn entries(&mut self) -> impl Iterator<Item = Changes> {
         self.entries.end();
-        (self.proposed, self.bytes) = (self.last.0, 0);
+        self.proposed = self.last.0;
+        self.bytes = 0;
         // If etcd has newer revisions than the watch has delivered, a compaction there may remove changes before they are sent.
         self.may_lack_changes = self.source > self.last.0;
         std::iter::from_fn(|| self.entries.next())

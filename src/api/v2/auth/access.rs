@@ -25,9 +25,11 @@ pub(super) async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<Str
 
 async fn is_password<N: Tasks>(node: &Rc<N>, user: &User, password: Vec<u8>) -> bool {
     let known = &node.state().v2_logins.passwords;
-    let (given, expected) = (password.clone(), user.password.clone());
+    let given = password.clone();
+    let expected = user.password.clone();
     let compare = move || bcrypt::verify(&given, &expected).unwrap_or(false);
-    let (hash, now) = (user.password.clone().into(), node.unix_seconds());
+    let hash = user.password.clone().into();
+    let now = node.unix_seconds();
     // If the queue for bcrypt is full, the password counts as wrong.
     known.verify(&user.name, &hash, &password, now, || node.compute(compare)).await.unwrap_or(false)
 }

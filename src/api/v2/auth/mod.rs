@@ -120,7 +120,8 @@ async fn enable<N: Log>(node: &Rc<N>, method: &Method) -> Outcome {
         }
         _ => "false",
     };
-    let (path, text) = (AUTH_ENABLED.to_owned(), text.to_owned());
+    let path = AUTH_ENABLED.to_owned();
+    let text = text.to_owned();
     let set = records::change(node, Action::Set, path, text, 0).await?;
     set.map_err(|_| Refusal::internal())?;
     done()
@@ -216,7 +217,8 @@ async fn user<N: Log>(node: &Rc<N>, name: &str) -> Outcome {
 
 /// The JSON of a user with its existing roles, and the name of its first role that does not exist, if there is one.
 fn with_roles(view: &View, user: &User) -> (String, Option<String>) {
-    let (mut roles, mut missing) = (Vec::new(), None);
+    let mut roles = Vec::new();
+    let mut missing = None;
     for name in user.roles.iter().flatten() {
         match records::role(view, name) {
             Some((role, _)) => roles.push(role.write()),

@@ -90,7 +90,8 @@ pub(super) async fn disarm(client: &Client, ids: &[u64]) -> Result<(), Status> {
 
 /// Whether etcd accepts writes. The test changes nothing: it revokes lease 0, which never exists.
 pub(super) async fn takes_writes(client: &Client) -> Result<bool, Status> {
-    let (path, request) = (Method::LeaseRevoke.path(), LeaseRevokeRequest { id: 0 });
+    let path = Method::LeaseRevoke.path();
+    let request = LeaseRevokeRequest { id: 0 };
     let revoked = client.unary_within::<_, LeaseRevokeResponse>(ASK_TIMEOUT, path, request).await;
     match revoked.map_err(|status| Status::from(&status)) {
         Err(status) if status == Rejected::Corrupt.into() => Ok(false),

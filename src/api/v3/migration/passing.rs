@@ -98,7 +98,8 @@ pub(in crate::v3) fn pass_on<N: Node>(node: &Rc<N>, call: Call, serve: impl Serv
 
 /// Checks the caller's key permissions before a call is forwarded to etcd. The right to call the method was checked earlier.
 fn permit(view: &View, call: &Call) -> Result<(), Status> {
-    let (auth, message) = (view.auth(), &call.message);
+    let auth = view.auth();
+    let message = &call.message;
     if !auth.is_enabled() {
         return Ok(());
     }

@@ -48,7 +48,8 @@ pub(super) fn without_etcd<N: State>(node: &N, problem: String) -> StatusRespons
     };
     let view = &node.published().view;
     let revision = view.mirror().map_or(view.revision().0, |mirror| mirror.revision);
-    let (header, phase) = (Some(node.header(&node.published())), phase.into());
+    let header = Some(node.header(&node.published()));
+    let phase = phase.into();
     StatusResponse { header, phase, revision, problem, ..StatusResponse::default() }
 }
 

@@ -298,9 +298,11 @@ pub(super) fn refused(reason: &str) -> Status {
 
 /// Runs the checks that `urdctl migrate finish` needs to pass. Returns their results, and the time that hashing the data took.
 async fn checks<N: Upkeep>(node: &Rc<N>, client: &Client) -> (Vec<Check>, Duration) {
-    let (mut checks, mut hash_time) = (Vec::new(), Duration::ZERO);
+    let mut checks = Vec::new();
+    let mut hash_time = Duration::ZERO;
     let mut add = |name: &str, found: Result<String, String>| {
-        let (passed, text) = (found.is_ok(), found.unwrap_or_else(|text| text));
+        let passed = found.is_ok();
+        let text = found.unwrap_or_else(|text| text);
         checks.push(Check { name: name.to_owned(), passed, text });
     };
     let members = members_of_etcd(client).await;
@@ -338,7 +340,8 @@ async fn checks<N: Upkeep>(node: &Rc<N>, client: &Client) -> (Vec<Check>, Durati
 }
 
 async fn members_of_etcd(client: &Client) -> Result<String, String> {
-    let (mut found, mut lost) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut lost = Vec::new();
     for (endpoint, status) in client.statuses().await {
         match status {
             Ok(status) => found.push(format!("{endpoint} has version {}", status.version)),
@@ -412,7 +415,8 @@ fn own_members<N: Upkeep>(node: &N) -> Result<String, String> {
 }
 
 fn quota_left<N: State>(node: &Rc<N>) -> Result<String, String> {
-    let (quota, used) = (node.state().limits.quota_bytes, node.bytes_in_use());
+    let quota = node.state().limits.quota_bytes;
+    let used = node.bytes_in_use();
     let text = format!("{used} bytes are in use, --quota-backend-bytes is {quota}");
     if quota::exceeds(quota, used, 1) { Err(text) } else { Ok(text) }
 }

@@ -28,12 +28,15 @@ fn read(
     (range, options): (&Range, Options),
     sizes: Sizes,
 ) -> (Events, Revision) {
-    let (mut events, mut work) = (Events::default(), 0);
+    let mut events = Events::default();
+    let mut work = 0;
     // `last` is the revision that is being read. `before` counts the events collected from earlier revisions.
-    let (mut last, mut before) = (revisions.start, 0);
+    let mut last = revisions.start;
+    let mut before = 0;
     let stop = walk_changes(view, Position::first_of(last), revisions.end, |change| {
         if change.revision() != last {
-            (last, before) = (change.revision(), events.ends.len());
+            last = change.revision();
+            before = events.ends.len();
             if work >= sizes.read {
                 return ControlFlow::Break(());
             }
@@ -59,7 +62,9 @@ impl Hub {
         if watching.behind.is_empty() || self.is_full(stream) {
             return None;
         }
-        let (begin, end, sizes) = (watching.read_next, self.next, self.sizes());
+        let begin = watching.read_next;
+        let end = self.next;
+        let sizes = self.sizes();
         let ids = watching.behind.range(begin..).chain(watching.behind.range(..begin));
         let wanted = |id: &i64| {
             let watcher = watching.watchers.get(id)?;
@@ -95,9 +100,11 @@ impl Hub {
 
     /// Reads some events from the history for one lagging watcher. True if it has caught up, or has ended.
     fn read_on(&mut self, member: Member, view: &View) -> bool {
-        let (Member { stream, id }, sizes) = (member, self.sizes());
+        let Member { stream, id } = member;
+        let sizes = self.sizes();
         let Some(watcher) = self.streams[stream].watchers.get(&id) else { return true };
-        let (next, fragment) = (watcher.next, watcher.fragment);
+        let next = watcher.next;
+        let fragment = watcher.fragment;
         if next < view.compacted() {
             let response = WatchResponse {
                 watch_id: id,

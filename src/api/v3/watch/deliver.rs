@@ -71,7 +71,8 @@ impl Reading {
             let bytes_max = GROUP_BYTES_MIN.max(events.bytes.len() + self.space);
             match events.push(view, change, group.options, bytes_max) {
                 Some(bytes) => {
-                    (work, self.space) = (work + bytes, self.space.saturating_sub(bytes))
+                    work += bytes;
+                    self.space = self.space.saturating_sub(bytes);
                 }
                 None => **events = Events { has_overflowed: true, ..Events::default() },
             }
@@ -112,9 +113,11 @@ impl Hub {
         if self.next > view.revision() {
             return;
         }
-        let (begin, sizes) = (self.next, self.sizes());
+        let begin = self.next;
+        let sizes = self.sizes();
         let mut reading = Reading { space: sizes.shared, ..Reading::default() };
-        let (mut work, mut last) = (0, begin);
+        let mut work = 0;
+        let mut last = begin;
         let end = view.revision().next();
         let stop = walk_changes(view, Position::first_of(begin), end, |change| {
             if work >= if change.revision() == last { STEP_BYTES } else { sizes.read } {
@@ -181,7 +184,8 @@ impl Hub {
             self.delivery = Some(delivery);
             return false;
         }
-        let (mut members, mut work) = (Vec::new(), 0);
+        let mut members = Vec::new();
+        let mut work = 0;
         while let Some((group, events)) = delivery.groups.front() {
             if work >= STEP_WATCHERS {
                 self.delivery = Some(delivery);
@@ -213,7 +217,8 @@ impl Hub {
         let revision = Revision(self.next.0 - 1);
         let stream = &mut self.streams[first.stream];
         let is_long = events.is_some_and(|events| events.len_bytes() >= self.fragment_bytes);
-        let (mut whole, mut in_parts) = (Vec::with_capacity(members.len()), Vec::new());
+        let mut whole = Vec::with_capacity(members.len());
+        let mut in_parts = Vec::new();
         for member in members {
             let Some(watcher) = stream.watchers.get_mut(&member.id) else { continue };
             if watcher.next > begin {

@@ -87,7 +87,8 @@ impl EncodedEvents {
 
     /// Splits the events into response fragments of less than `bytes_max` each, unless a single event is larger.
     pub(super) fn parts(&self, bytes_max: usize) -> Vec<Part> {
-        let (mut parts, mut begin) = (Vec::new(), 0);
+        let mut parts = Vec::new();
+        let mut begin = 0;
         let mut ends = self.ends.iter().copied().peekable();
         while let Some(mut end) = ends.next() {
             let mut count = 1;

@@ -64,7 +64,8 @@ mod tests {
     #[test]
     fn has_the_values_of_a_set() {
         let mut rng = fastrand::Rng::with_seed(7);
-        let (mut few, mut all) = (Few::default(), BTreeSet::new());
+        let mut few = Few::default();
+        let mut all = BTreeSet::new();
         for _ in 0..3000 {
             let value = rng.u8(..4);
             if rng.bool() {

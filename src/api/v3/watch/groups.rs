@@ -103,7 +103,8 @@ impl Groups {
         }
         if self.slab.is_empty() {
             // Free the memory: there may have been a million groups.
-            (self.slab, self.keys) = (Slab::new(), HashTable::new());
+            self.slab = Slab::new();
+            self.keys = HashTable::new();
         }
     }
 
@@ -212,7 +213,8 @@ mod tests {
     #[test]
     fn finds_the_same_as_a_full_scan() {
         let mut rng = fastrand::Rng::with_seed(4);
-        let (mut groups, mut all) = (Groups::default(), Vec::new());
+        let mut groups = Groups::default();
+        let mut all = Vec::new();
         let mut most = [0; 3];
         for _ in 0..6000 {
             let options = Options { prev_kv: rng.bool(), no_put: false, no_delete: false };

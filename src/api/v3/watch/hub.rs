@@ -208,7 +208,8 @@ impl Hub {
         user: Result<Option<Owner>, Rejected>,
     ) {
         if self.watchers == 0 {
-            (self.next, self.delivery) = (view.revision().next(), None);
+            self.next = view.revision().next();
+            self.delivery = None;
         }
         let range = Range::new(&request.key, &request.range_end);
         let (id, owner) = match self.check(stream, request, &range, user) {

@@ -83,7 +83,9 @@ impl Large {
     /// Adds up the sizes of some events of the next response. True once the response's length is known.
     fn measure(&mut self) -> bool {
         let Some(from) = self.unmeasured else { return true };
-        let (view, mut work, mut is_full) = (self.view.clone(), 0, false);
+        let view = self.view.clone();
+        let mut work = 0;
+        let mut is_full = false;
         self.unmeasured = walk_changes(&view, from, self.revision.next(), |change| {
             if work >= STEP_BYTES {
                 return ControlFlow::Break(());
@@ -103,7 +105,8 @@ impl Large {
             if self.left == 0 {
                 self.next = (change.position(), 0);
             }
-            (self.left, self.events) = (self.left + bytes, self.events + 1);
+            self.left += bytes;
+            self.events += 1;
             ControlFlow::Continue(())
         });
         is_full || self.unmeasured.is_none()
@@ -128,8 +131,10 @@ impl Large {
     }
 
     fn encode(&mut self, bytes_max: usize, memory: &Arc<Memory>) -> Bytes {
-        let (view, (from, mut sent)) = (self.view.clone(), self.next);
-        let (mut part, mut work) = (BytesMut::with_capacity(bytes_max), 0);
+        let view = self.view.clone();
+        let (from, mut sent) = self.next;
+        let mut part = BytesMut::with_capacity(bytes_max);
+        let mut work = 0;
         let stop = walk_changes(&view, from, self.revision.next(), |change| {
             if part.len() == bytes_max || work >= STEP_BYTES {
                 return ControlFlow::Break(());
@@ -139,7 +144,8 @@ impl Large {
                 return ControlFlow::Continue(());
             }
             EventField::with(&view, change, self.options.prev_kv, |event| {
-                let (space, skipped) = (bytes_max - part.len(), std::mem::take(&mut sent));
+                let space = bytes_max - part.len();
+                let skipped = std::mem::take(&mut sent);
                 if skipped == 0 && event.bytes() <= space {
                     event.encode(&mut part);
                     return ControlFlow::Continue(());
@@ -167,7 +173,8 @@ impl Large {
     /// Encodes all responses of the revision at once, without flow control. Tests and the simulator use this.
     pub(super) fn into_messages(mut self) -> Vec<Bytes> {
         // Use a memory budget of 0, so that tests cover the re-encoding of events that span several parts of a response.
-        let (mut messages, memory) = (Vec::new(), Arc::new(Memory::new(0)));
+        let mut messages = Vec::new();
+        let memory = Arc::new(Memory::new(0));
         loop {
             while !self.measure() {}
             if self.left == 0 {

@@ -131,7 +131,8 @@ struct Turn {
 impl Turn {
     /// Requests a turn from the shard's scheduler of large reads, so that the stream's lagging watchers can read more history.
     fn request<N: Tasks>(&mut self, node: &Rc<N>, context: &mut Context<'_>) {
-        let (node, share) = (Rc::clone(node), self.share.clone());
+        let node = Rc::clone(node);
+        let share = self.share.clone();
         self.waits = Some(Box::pin(async move { node.state().turns.next(&share).await }));
         if poll_done(&mut self.waits, context) {
             context.waker().wake_by_ref();

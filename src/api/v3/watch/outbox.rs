@@ -153,7 +153,8 @@ impl Outbox {
     }
 
     pub(super) fn push(&mut self, response: &WatchResponse, is_progress: bool) {
-        let (message, watch_id) = (Encoded::new(response), response.watch_id);
+        let message = Encoded::new(response);
+        let watch_id = response.watch_id;
         self.add(Queued::Response { message, watch_id, is_progress });
     }
 
@@ -189,7 +190,8 @@ impl Outbox {
 
     /// Dequeues the next responses, with their number of events; `None` if empty. Events get `header` with their own revision.
     pub(super) fn take(&mut self, header: ResponseHeader) -> Option<(Output, usize)> {
-        let (mut frames, mut events) = (Frames::default(), 0);
+        let mut frames = Frames::default();
+        let mut events = 0;
         while let Some(next) = self.queue.front_mut() {
             match next {
                 Queued::Response { message, .. } => {

@@ -45,12 +45,14 @@ impl World {
     }
 
     fn put(&mut self, key: &str, value: &str) {
-        let (key, value) = (key.to_owned().into(), value.to_owned().into());
+        let key = key.to_owned().into();
+        let value = value.to_owned().into();
         self.apply(&[Command::Put(PutRequest { key, value, ..PutRequest::default() })]);
     }
 
     fn delete(&mut self, key: &str, range_end: &str) {
-        let (key, range_end) = (key.to_owned().into(), range_end.to_owned().into());
+        let key = key.to_owned().into();
+        let range_end = range_end.to_owned().into();
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
         self.apply(&[Command::DeleteRange(request)]);
     }
@@ -89,7 +91,8 @@ impl World {
             auth::AuthRequest::UserAdd(AuthUserAddRequest { name, options, ..Default::default() })
         };
         let grant = |user: &str, role: &str| {
-            let (user, role) = (user.to_owned(), role.to_owned());
+            let user = user.to_owned();
+            let role = role.to_owned();
             auth::AuthRequest::UserGrantRole(AuthUserGrantRoleRequest { user, role })
         };
         for request in [
@@ -144,7 +147,8 @@ fn decoded(output: Output) -> Vec<WatchResponse> {
 }
 
 fn on(key: &str, range_end: &str) -> WatchCreateRequest {
-    let (key, range_end) = (key.to_owned().into(), range_end.to_owned().into());
+    let key = key.to_owned().into();
+    let range_end = range_end.to_owned().into();
     WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() }
 }
 
@@ -155,7 +159,8 @@ fn short(responses: &[WatchResponse]) -> Vec<String> {
     events
         .map(|event| {
             let kv = event.kv.as_ref().unwrap();
-            let (key, revision) = (text(&kv.key), kv.mod_revision);
+            let key = text(&kv.key);
+            let revision = kv.mod_revision;
             let mut event_text = match event.r#type() {
                 EventType::Put => format!("+{key}@{revision}={}", text(&kv.value)),
                 EventType::Delete => format!("-{key}@{revision}"),
@@ -212,7 +217,8 @@ fn a_watch_begins_at_its_start_revision() {
     for nth in 0..3000 {
         world.put("k", &nth.to_string());
     }
-    let (past, future) = (world.hub.open(), world.hub.open());
+    let past = world.hub.open();
+    let future = world.hub.open();
     world.watch(past, WatchCreateRequest { start_revision: 100, ..on("k", "") });
     world.watch(future, WatchCreateRequest { start_revision: 3004, ..on("k", "") });
     let received = short(&world.receive(past));
@@ -277,7 +283,8 @@ fn checks_ids_and_ranges() {
 #[test]
 fn a_slow_stream_has_a_bounded_outbox_and_gets_all_events() {
     let mut world = World::new();
-    let (slow, quick) = (world.hub.open(), world.hub.open());
+    let slow = world.hub.open();
+    let quick = world.hub.open();
     world.watch(slow, on("k", "l"));
     world.watch(quick, on("k", "l"));
     world.receive(slow);
@@ -332,7 +339,8 @@ fn large_responses_are_fragmented_on_request() {
     world.watch(stream, on("k", "l"));
     world.receive(stream);
     let put = |nth: usize| {
-        let (key, value) = (format!("k{nth}").into(), "v".repeat(900).into());
+        let key = format!("k{nth}").into();
+        let value = "v".repeat(900).into();
         Command::Put(PutRequest { key, value, ..PutRequest::default() })
     };
     world.apply(&(0..5).map(put).collect::<Vec<_>>());
@@ -362,14 +370,17 @@ fn stored_events(view: &View, start: i64, prefix: &str) -> Vec<Event> {
 fn a_large_deletion_is_not_encoded_at_once() {
     // With plenty of memory, and with none.
     for limit in [1 << 40, 0] {
-        let (mut world, memory) = (World::new(), Arc::new(Memory::new(limit)));
+        let mut world = World::new();
+        let memory = Arc::new(Memory::new(limit));
         world.hub = Hub::new(500_000);
         world.hub.count_in(Arc::clone(&memory));
         (0..30).for_each(|nth| world.put(&format!("k{nth}"), &format!("{nth:3}").repeat(70_000)));
         world.put("kz", "small");
         let start = world.store.view().revision().0 + 1;
         let all = WatchCreateRequest { prev_kv: true, ..on("k", "l") };
-        let (live, late, small) = (world.hub.open(), world.hub.open(), world.hub.open());
+        let live = world.hub.open();
+        let late = world.hub.open();
+        let small = world.hub.open();
         world.watch(live, all.clone());
         world.watch(live, WatchCreateRequest { fragment: true, ..all.clone() });
         world.watch(small, WatchCreateRequest { prev_kv: true, ..on("kz", "") });
@@ -403,7 +414,8 @@ fn a_revision_with_many_changes_is_read_in_steps() {
     let put =
         |nth| Command::Put(PutRequest { key: format!("k{nth}").into(), ..Default::default() });
     world.apply(&(0..10_000).map(put).collect::<Vec<_>>());
-    let (early, between) = (world.hub.open(), world.hub.open());
+    let early = world.hub.open();
+    let between = world.hub.open();
     let request = WatchCreateRequest { prev_kv: true, ..on("k1", "k2") };
     world.watch(early, request.clone());
     world.delete("k", "l");
@@ -452,7 +464,8 @@ fn progress_is_sent_without_events() {
 fn responses_to_unsynced_watchers_are_bounded() {
     const VALUE_BYTES: usize = 100_000;
     let mut world = World::new();
-    let (synced, late) = (world.hub.open(), world.hub.open());
+    let synced = world.hub.open();
+    let late = world.hub.open();
     world.watch(synced, on("k", ""));
     world.receive(synced);
     for _ in 0..40 {
@@ -472,7 +485,9 @@ fn responses_to_unsynced_watchers_are_bounded() {
 #[test]
 fn a_watcher_with_a_future_start_has_no_progress() {
     let mut world = World::new();
-    let (stream, other, empty) = (world.hub.open(), world.hub.open(), world.hub.open());
+    let stream = world.hub.open();
+    let other = world.hub.open();
+    let empty = world.hub.open();
     for start_revision in [2, 4] {
         let request = WatchCreateRequest { start_revision, progress_notify: true, ..on("k", "") };
         world.watch(stream, request);
@@ -585,7 +600,9 @@ fn a_watch_ends_when_its_user_loses_a_permission() {
     while !world.hub.step(&view) {}
     // It would say that the event was sent.
     world.hub.progress(alice);
-    let (role, key, range_end) = ("ab".to_owned(), "b".into(), "c".into());
+    let role = "ab".to_owned();
+    let key = "b".into();
+    let range_end = "c".into();
     let revoked = AuthRoleRevokePermissionRequest { role, key, range_end };
     world.change(auth::AuthRequest::RoleRevokePermission(revoked));
     // Published together with the change: nobody but root learns of it.
@@ -670,7 +687,8 @@ fn many_watchers_get_an_event_in_several_steps() {
     let sent = world.hub.watched().events_pending;
     assert!(sent > 0 && sent < STREAMS * WATCHERS, "{sent}");
     // Requests that arrive meanwhile.
-    let (late, last) = (world.hub.open(), streams[STREAMS - 1]);
+    let late = world.hub.open();
+    let last = streams[STREAMS - 1];
     world.hub.create(late, &on("k", ""), &view, Ok(None));
     world.hub.create(last, &on("k", ""), &view, Ok(None));
     world.hub.cancel(last, 7, view.revision());

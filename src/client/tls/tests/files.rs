@@ -95,7 +95,8 @@ fn several_authorities_may_be_in_one_file() {
 #[test]
 fn errors_name_the_file_and_the_cause() {
     let files = Files::new();
-    let (good, other) = (files.issue("good"), files.issue("other"));
+    let good = files.issue("good");
+    let other = files.issue("other");
     let settings = files.settings("good", &good);
     let count = Cell::new(0);
     let file = |text: &str| {
@@ -148,7 +149,8 @@ fn errors_name_the_file_and_the_cause() {
 #[test]
 fn a_file_with_a_flaw_is_used_at_the_start_but_replaces_no_good_one() {
     let files = Files::new();
-    let (now, day) = (SystemTime::now(), Duration::from_secs(24 * 3600));
+    let now = SystemTime::now();
+    let day = Duration::from_secs(24 * 3600);
     let dated = |not_before, not_after| {
         files
             .authority
@@ -159,7 +161,8 @@ fn a_file_with_a_flaw_is_used_at_the_start_but_replaces_no_good_one() {
             })
             .unwrap()
     };
-    let (good, ca) = (files.issue("a"), files.authority.certificate());
+    let good = files.issue("a");
+    let ca = files.authority.certificate();
     let mut cut = good.clone();
     cut.certificate += &ca[..100];
     for (issued, ca, expected) in [
@@ -196,7 +199,9 @@ fn changed_files_are_reloaded_unless_they_are_invalid() {
         symlink(version, root.join("new")).unwrap();
         fs::rename(root.join("new"), root.join("..data")).unwrap();
     };
-    let (one, two, three) = (files.issue("one"), files.issue("two"), files.issue("three"));
+    let one = files.issue("one");
+    let two = files.issue("two");
+    let three = files.issue("three");
     write("1", &one.certificate, &one.key);
     symlink("..data/tls.crt", root.join("tls.crt")).unwrap();
     symlink("..data/tls.key", root.join("tls.key")).unwrap();

@@ -64,7 +64,8 @@ fn refusal(server: &Settings, client: &Identity) -> String {
 #[test]
 fn both_sides_get_the_others_certificate() {
     let files = Files::new();
-    let (server, client) = (files.identity("server"), files.identity("alice"));
+    let server = files.identity("server");
+    let client = files.identity("alice");
     for name in ["localhost", "127.0.0.1"] {
         let (server, client) = connect_to(server.server(), client.client(), name);
         assert_eq!(server.unwrap().common_name(), Some("alice"));
@@ -191,7 +192,8 @@ fn certificate(
 fn clients_obey_the_constraints_of_a_trusted_certificate() {
     const CA: IsCa = IsCa::Ca(BasicConstraints::Unconstrained);
     let files = Files::new();
-    let (signs, serves) = (KeyUsagePurpose::KeyCertSign, ExtendedKeyUsagePurpose::ServerAuth);
+    let signs = KeyUsagePurpose::KeyCertSign;
+    let serves = ExtendedKeyUsagePurpose::ServerAuth;
     for (is_ca, usage, purpose, expected) in [
         (CA, signs, serves.clone(), ""),
         (CA, signs, ExtendedKeyUsagePurpose::Any, ""),
@@ -262,9 +264,11 @@ fn versions_and_suites_are_limited() {
 #[test]
 fn all_bytes_arrive_in_few_writes() {
     let files = Files::new();
-    let (server, client) = (files.identity("server"), files.identity("alice"));
+    let server = files.identity("server");
+    let client = files.identity("alice");
     let (server, client) = connect(server.server(), client.client());
-    let (mut server, mut client) = (server.unwrap(), client.unwrap());
+    let mut server = server.unwrap();
+    let mut client = client.unwrap();
     let before = server.inner().writes();
     let sent: Vec<u8> = (0..1_000_000_u32).map(|number| (number % 251) as u8).collect();
     let sending = async {
@@ -310,14 +314,16 @@ fn other_protocols_get_no_response() {
 #[test]
 fn a_certificate_without_its_key_is_refused() {
     let files = Files::new();
-    let (shown, other) = (files.issue("alice"), files.issue("mallory"));
+    let shown = files.issue("alice");
+    let other = files.issue("mallory");
     let chain = vec![CertificateDer::from_pem_slice(shown.certificate.as_bytes()).unwrap()];
     let key = pem::key(&files.file("other.key", &other.key)).unwrap();
     let wrong = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
     for max_version in [Version::Tls12, Version::Tls13] {
         let settings = Settings { max_version, ..files.settings("good", &files.issue("good")) };
         let good = Identity::load(&settings).unwrap();
-        let (mut server, mut client) = ((*good.server()).clone(), (*good.client()).clone());
+        let mut server = (*good.server()).clone();
+        let mut client = (*good.client()).clone();
         server.cert_resolver = wrong.clone();
         client.client_auth_cert_resolver = wrong.clone();
         let of_server = connect(good.server(), Arc::new(client)).0.err();
@@ -377,7 +383,8 @@ fn hiding_a_name_changes_nothing_else_in_damaged_records() {
     let mut client = ClientConnection::new(Files::new().identity("a").client(), name).unwrap();
     let mut valid = Vec::new();
     client.write_tls(&mut valid).unwrap();
-    let (mut random, mut hidden) = (fastrand::Rng::with_seed(1), 0);
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut hidden = 0;
     for _ in 0..20_000 {
         let mut sent = valid.clone();
         for _ in 0..random.usize(1..20) {

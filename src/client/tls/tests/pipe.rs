@@ -33,7 +33,8 @@ pub struct End {
 }
 
 pub fn pipe() -> (End, End) {
-    let (one, other) = (Rc::default(), Rc::default());
+    let one = Rc::default();
+    let other = Rc::default();
     let first = End { incoming: Rc::clone(&one), outgoing: Rc::clone(&other) };
     (first, End { incoming: other, outgoing: one })
 }

@@ -55,7 +55,8 @@ impl Listing {
         identities: &[PrivateKey],
     ) -> Result<(std::path::PathBuf, Box<dyn Input>), Error> {
         let (name, bytes) = self.object(piece);
-        let (url, is_encrypted) = (self.client.address.object(&name), name.ends_with(ENCRYPTED));
+        let url = self.client.address.object(&name);
+        let is_encrypted = name.ends_with(ENCRYPTED);
         let object =
             Object { client: self.client.clone(), name, bytes, offset: 0, block: (0, Vec::new()) };
         if !is_encrypted {

@@ -135,17 +135,20 @@ impl Lab {
             for part in command.revisions() {
                 let mut one = BatchBuilder::default();
                 one.append_command(&part);
-                let (index, before) = (self.reference.applied().next(), self.reference.revision());
+                let index = self.reference.applied().next();
+                let before = self.reference.revision();
                 self.reference.apply(index, Term(1), &Batch::decode(one.finish()).unwrap());
                 if self.reference.revision() > before {
                     self.states.push(state(&mut self.reference));
                 }
             }
         }
-        let (index, term) = (self.store.applied().next(), Term(1));
+        let index = self.store.applied().next();
+        let term = Term(1);
         let batch = builder.finish();
         self.store.apply(index, term, &Batch::decode(batch.clone()).unwrap());
-        let (revision, time) = (self.store.revision(), Time(index.0 * STEP));
+        let revision = self.store.revision();
+        let time = Time(index.0 * STEP);
         assert_eq!(revision, self.reference.revision());
         self.times.push((time, revision));
         let proposal = self.rng.u64(..).to_le_bytes();
@@ -392,8 +395,8 @@ fn a_missing_file_is_not_taken_for_the_end() {
     ];
     for missing in 1..all.len() {
         let catalogue: Catalogue = all.into_iter().filter(|piece| *piece != all[missing]).collect();
-        let (plan, reached) =
-            (|target| choose(&catalogue, None)?.plan(target, Some(all[3])), all[missing - 1].end);
+        let plan = |target| choose(&catalogue, None)?.plan(target, Some(all[3]));
+        let reached = all[missing - 1].end;
         for target in [Target::Newest, Target::Time(Time(reached.time.0 + 1))] {
             assert_eq!(
                 plan(target),

@@ -61,7 +61,8 @@ impl Database {
     pub fn from_bytes(bytes: impl Into<Bytes>) -> Result<Self, Error> {
         let bytes = bytes.into();
         let meta = Meta::newest(&bytes)?;
-        let (found, expected) = (bytes.len() as u64, meta.database_bytes());
+        let found = bytes.len() as u64;
+        let expected = meta.database_bytes();
         if found < expected {
             return Err(Error::CutShort { found, expected });
         }
@@ -159,8 +160,9 @@ impl Meta {
             && u64_at(content, META_CHECKED_BYTES)? == checksum(content.get(..META_CHECKED_BYTES)?)
             && page_bytes.is_power_of_two()
             && (PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&page_bytes);
-        let (root, pages, transaction) =
-            (u64_at(content, 16)?, u64_at(content, 40)?, u64_at(content, 48)?);
+        let root = u64_at(content, 16)?;
+        let pages = u64_at(content, 40)?;
+        let transaction = u64_at(content, 48)?;
         is_sound.then_some(Self { page_bytes, root, pages, transaction })
     }
 
@@ -257,7 +259,8 @@ impl<'a> Page<'a> {
 
     fn leaf(&self, index: usize) -> Result<Element<'a>, Error> {
         let ([flags, position, key_bytes, value_bytes], bytes) = self.element(index)?;
-        let (position, key_bytes) = (position as usize, key_bytes as usize);
+        let position = position as usize;
+        let key_bytes = key_bytes as usize;
         let key = slice(bytes, position, key_bytes);
         let value = position
             .checked_add(key_bytes)
@@ -270,7 +273,8 @@ impl<'a> Page<'a> {
 
     /// The index of the page's first key that is at or after `key`, or the number of its keys if all are before `key`.
     fn search(&self, key: &[u8]) -> Result<usize, Error> {
-        let (mut low, mut high) = (0, self.count);
+        let mut low = 0;
+        let mut high = self.count;
         while low < high {
             let middle = low + (high - low) / 2;
             match self.key(middle)?.cmp(key) {
@@ -442,7 +446,8 @@ impl<'a> Elements<'a> {
             return Err(error);
         }
         while let Some((page, next)) = self.path.last_mut() {
-            let (page, index) = (*page, *next);
+            let page = *page;
+            let index = *next;
             if index >= page.count {
                 self.path.pop();
                 continue;

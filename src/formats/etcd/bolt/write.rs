@@ -130,7 +130,8 @@ impl Layout {
         pad(&mut out);
         // Write the branches to a separate buffer first: the root bucket precedes them in the file, but needs their page numbers.
         let mut branches = BytesMut::new();
-        let (mut next_branch, mut next_leaf) = (ROOT_PAGE + 1, self.first_leaf);
+        let mut next_branch = ROOT_PAGE + 1;
+        let mut next_leaf = self.first_leaf;
         let mut roots = Vec::new();
         for bucket in &self.buckets {
             roots.push(write_branches(

@@ -56,7 +56,8 @@ impl Feed {
 }
 
 fn put(key: &[u8], value: &[u8], lease: i64) -> PutRequest {
-    let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+    let key = Bytes::copy_from_slice(key);
+    let value = Bytes::copy_from_slice(value);
     PutRequest { key, value, lease, ..PutRequest::default() }
 }
 
@@ -65,10 +66,12 @@ fn export(view: View, records: usize) -> Vec<u8> {
     let mut plan = Plan::new(view);
     while !plan.step(records) {}
     let mut export = plan.finish();
-    let (mut file, mut remaining) = (BytesMut::new(), None);
+    let mut file = BytesMut::new();
+    let mut remaining = None;
     while let Some(bytes) = export.next_bytes() {
         assert!((1..=PIECE_BYTES_MAX).contains(&bytes));
-        let (begin, after) = (file.len(), export.remaining_after_next());
+        let begin = file.len();
+        let after = export.remaining_after_next();
         export.write_next(&mut file);
         assert_eq!(file.len() - begin, bytes);
         assert!(remaining.is_none_or(|before| before == after + bytes as u64 || before == 0));
@@ -176,7 +179,8 @@ fn large_and_small_changes_are_in_order() {
 /// The announced length is that of the decompressed values, whether they have pages of their own or not.
 #[test]
 fn compressed_values_are_exported_as_they_came() {
-    let (mut plain, mut compressed) = (Feed::new(), Feed::new());
+    let mut plain = Feed::new();
+    let mut compressed = Feed::new();
     for number in 0..300_usize {
         let lines = (0..number * 7).map(|line| format!("line {} of {number}\n", line * line));
         let put = put(&[number as u8], lines.collect::<String>().as_bytes(), 0);

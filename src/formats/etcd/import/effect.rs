@@ -95,7 +95,8 @@ impl Decoder {
                 return Ok(Effect { caller, ..Effect::of(command) });
             }
             EntryContent::Attributes(request) => {
-                let (member, changes) = (request.member, self.members.publish(request));
+                let member = request.member;
+                let changes = self.members.publish(request);
                 return Ok(self.published(member, changes));
             }
             EntryContent::V2(request) => request.change(self.now, HISTORY),
@@ -126,7 +127,8 @@ impl Decoder {
     fn change_members(&mut self, entry: &Entry) -> Result<Effect, String> {
         let change = ConfChange::decode(&entry.data[..]);
         let change = change.map_err(|_| "its change of the members is not readable")?;
-        let (id, was_known) = (change.member, self.members.members.contains_key(&change.member));
+        let id = change.member;
+        let was_known = self.members.members.contains_key(&change.member);
         if change.kind == ConfChange::ADD_LEARNER && !self.admits_learner(id, entry.index) {
             return Ok(Effect::default());
         }

@@ -43,9 +43,11 @@ impl Members {
         let member = self.members.entry(id).or_default();
         member.id = id;
         if record == "attributes" {
-            (member.name, member.client_urls) = (read.name, read.client_urls);
+            member.name = read.name;
+            member.client_urls = read.client_urls;
         } else {
-            (member.peer_urls, member.is_learner) = (read.peer_urls, read.is_learner);
+            member.peer_urls = read.peer_urls;
+            member.is_learner = read.is_learner;
         }
         Ok(())
     }
@@ -54,7 +56,8 @@ impl Members {
     pub fn publish(&mut self, request: MemberAttributesSet) -> u64 {
         let Some(member) = self.members.get_mut(&request.member) else { return 0 };
         let attributes = request.attributes.unwrap_or_default();
-        (member.name, member.client_urls) = (attributes.name, attributes.client_urls);
+        member.name = attributes.name;
+        member.client_urls = attributes.client_urls;
         1
     }
 
@@ -62,7 +65,8 @@ impl Members {
     pub(crate) fn publish_json(&mut self, id: u64, json: &[u8]) -> u64 {
         let Some(member) = self.members.get_mut(&id) else { return 0 };
         let read: Member = serde_json::from_slice(json).unwrap_or_default();
-        (member.name, member.client_urls) = (read.name, read.client_urls);
+        member.name = read.name;
+        member.client_urls = read.client_urls;
         1
     }
 

@@ -196,14 +196,16 @@ impl Internal {
         let user = match (self.user_add, self.user_change_password) {
             (Some(mut request), _) => {
                 let no_password = request.options.is_some_and(|options| options.no_password);
-                let (hashed, password) = (&mut request.hashed_password, &mut request.password);
+                let hashed = &mut request.hashed_password;
+                let password = &mut request.password;
                 if !no_password {
                     hashing.hash(hashed, password, &request.name)?;
                 }
                 Some(AuthRequest::UserAdd(request))
             }
             (None, Some(mut request)) => {
-                let (hashed, password) = (&mut request.hashed_password, &mut request.password);
+                let hashed = &mut request.hashed_password;
+                let password = &mut request.password;
                 hashing.hash(hashed, password, &request.name)?;
                 Some(AuthRequest::UserChangePassword(request))
             }

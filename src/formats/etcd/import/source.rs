@@ -101,7 +101,8 @@ impl Source {
 
     /// Switches to the `.snap.db` file that the leader sent, if etcd stopped before it replaced its database with that file.
     fn find_database(&mut self, folder: &Path) -> Result<(), Error> {
-        let (found, expected) = (self.consistent_index, self.begin);
+        let found = self.consistent_index;
+        let expected = self.begin;
         if found >= expected {
             return Ok(());
         }

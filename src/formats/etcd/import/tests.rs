@@ -45,7 +45,8 @@ fn log(members: u64, requests: &[Vec<u8>], commit: u64) -> Log {
     for id in 1..=members {
         let context = format!(r#"{{"id":{id},"peerURLs":["http://{id}"]}}"#);
         let change = ConfChange { kind: ConfChange::ADD, member: id, context: context.into() };
-        let (data, kind) = (change.encode_to_vec().into(), Entry::CONF_CHANGE);
+        let data = change.encode_to_vec().into();
+        let kind = Entry::CONF_CHANGE;
         writer.entry(&Entry { index: id, term: 1, kind, data });
     }
     for (data, index) in requests.iter().zip(members + 1..) {
@@ -65,7 +66,9 @@ fn apply_as(
     consistent_index: u64,
     is_before_3_5: bool,
 ) -> Result<(Store, Report), Error> {
-    let (snapshot, begin, known_members) = (None, 0, Vec::new());
+    let snapshot = None;
+    let begin = 0;
+    let known_members = Vec::new();
     let mut store = Store::new();
     let replay = Replay { log, snapshot, begin, consistent_index, known_members, is_before_3_5 };
     let report = replay.apply(&mut store, 0)?;
@@ -100,7 +103,9 @@ fn a_killed_member_may_not_have_written_its_commit_index() {
 }
 
 fn resume(log: &Log, consistent_index: u64, accepted: &[u64]) -> (Store, Continuation) {
-    let (snapshot, known_members, is_before_3_5) = (None, Vec::new(), false);
+    let snapshot = None;
+    let known_members = Vec::new();
+    let is_before_3_5 = false;
     let replay = Replay { log, snapshot, begin: 0, consistent_index, known_members, is_before_3_5 };
     let learners = LearnerLimit { max: 1, accepted: accepted.iter().copied().collect() };
     let resumption = Resumption { has_v2: true, learners, known_removed: BTreeSet::new() };
@@ -128,7 +133,9 @@ fn change(kind: u64, id: u64, more: &str) -> (u64, u64, Vec<u8>) {
 #[test]
 fn translated_entries_have_the_same_result_as_committed_ones() {
     let v2 = |path: &str, value: &'static str| {
-        let (method, path, value) = ("PUT".to_owned(), path.to_owned(), value.into());
+        let method = "PUT".to_owned();
+        let path = path.to_owned();
+        let value = value.into();
         EtcdV2Request { method, path, value, ..EtcdV2Request::default() }.encode_to_vec()
     };
     let normal = |data| (2, Entry::REQUEST, data);
@@ -234,9 +241,11 @@ fn a_password_has_the_same_hash_on_all_members() {
 fn a_changed_password_has_the_hash_that_etcd_has_stored() {
     let stored = |password: &str, hashed: &str, is_before_3_5| {
         // "old" in base64.
-        let (name, hashed_password) = ("ann".to_owned(), "b2xk".to_owned());
+        let name = "ann".to_owned();
+        let hashed_password = "b2xk".to_owned();
         let user = AuthUserAddRequest { name: name.clone(), hashed_password, ..Default::default() };
-        let (password, hashed_password) = (password.to_owned(), hashed.to_owned());
+        let password = password.to_owned();
+        let hashed_password = hashed.to_owned();
         let change = AuthUserChangePasswordRequest { name, password, hashed_password };
         let log = log(1, &[request(USER_ADD, &user), request(USER_CHANGE_PASSWORD, &change)], 3);
         let (store, _) = apply_as(&log, 0, is_before_3_5).unwrap();

@@ -95,7 +95,8 @@ impl Stored {
             EventAction::Expire,
         ];
         let action = actions.into_iter().find(|known| known.name() == action)?;
-        let (index, node) = (node.modified_index, node.read()?);
+        let index = node.modified_index;
+        let node = node.read()?;
         let prev_node = prev_node.and_then(StoredNode::read);
         Some((Event { action, node, prev_node, index }, refresh))
     }

@@ -35,7 +35,8 @@ pub fn store(view: &View, cluster: &[Node], has_keys: bool) -> Vec<u8> {
     let mut json = nodes.finish();
     json.extend_from_slice(br#","WatcherHub":{"EventHistory":"#);
     events(view, &mut json);
-    let (index, stats) = (view.v2_index(), stats(&view.v2_statistics()));
+    let index = view.v2_index();
+    let stats = stats(&view.v2_statistics());
     write(
         &mut json,
         format_args!(r#"}},"CurrentIndex":{index},"Stats":{stats},"CurrentVersion":2}}"#),
@@ -77,7 +78,8 @@ impl Nodes {
         let json = &mut self.json;
         json.extend_from_slice(br#"{"Path":"#);
         string(json, &node.key);
-        let (created, modified) = (node.created_index, node.modified_index);
+        let created = node.created_index;
+        let modified = node.modified_index;
         let expires = node.expiration.map_or(NEVER.to_owned(), |time| Time(time).to_string());
         write(
             json,

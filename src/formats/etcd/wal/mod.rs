@@ -253,7 +253,8 @@ fn find(bytes: &[u8], at: usize) -> Found {
     if head == 0 {
         return Found::End;
     }
-    let (length, padding) = (head & ((1 << PADDING_SHIFT) - 1), head >> PADDING_SHIFT);
+    let length = head & ((1 << PADDING_SHIFT) - 1);
+    let padding = head >> PADDING_SHIFT;
     let padding = if padding & IS_PADDED == 0 { 0 } else { padding % ALIGNMENT as u64 };
     if length + padding > (rest.len() - HEAD_BYTES) as u64 {
         return Found::CutShort;

@@ -79,7 +79,8 @@ impl ApplyQueue {
     pub(super) fn clear(&mut self) {
         self.entries.clear();
         self.prepared.clear();
-        (self.bytes, self.first) = (0, None);
+        self.bytes = 0;
+        self.first = None;
     }
 
     /// The budget for applying entries until the member next checks the clock, in units of about one copied byte.
@@ -88,7 +89,8 @@ impl ApplyQueue {
     }
 
     fn spend(&mut self, work: usize) {
-        (self.work, self.turn) = (self.work.saturating_sub(work), self.turn.saturating_sub(work));
+        self.work = self.work.saturating_sub(work);
+        self.turn = self.turn.saturating_sub(work);
         self.spent = self.spent.saturating_add(work);
     }
 
@@ -111,7 +113,8 @@ impl ApplyQueue {
 
     /// Sets the [work budget](urd_base::limits::APPLY_WORK_PER_PASS) for applying entries until the next call. Default: no limit.
     pub(crate) fn set_work(&mut self, work: usize) {
-        (self.work, self.spent) = (work, 0);
+        self.work = work;
+        self.spent = 0;
         self.grant_turn();
     }
 
@@ -162,7 +165,8 @@ impl ApplyQueue {
         } else if prepared.batch.work_max() <= self.turn_max() {
             usize::MAX
         } else {
-            (self.first, self.work) = (Some(prepared), 0);
+            self.first = Some(prepared);
+            self.work = 0;
             return Ok(Poll::Pending);
         };
         let mut left = given;

@@ -15,8 +15,10 @@ pub(super) fn check_history(message: &Message, node: &Node) -> Result<(), Fatal>
     if message.term < node.raw.raft.term {
         return Ok(());
     }
-    let (log, leader) = (&node.raw.raft.raft_log, MemberId(message.from));
-    let (committed, last) = (log.committed, log.last_index());
+    let log = &node.raw.raft.raft_log;
+    let leader = MemberId(message.from);
+    let committed = log.committed;
+    let last = log.last_index();
     match message.get_msg_type() {
         MessageType::MsgHeartbeat if message.commit > last.max(committed) => {
             Err(Fatal::Lost { leader, known: message.commit, last })
@@ -52,7 +54,8 @@ pub(super) fn must_ignore(message: &Message, node: &Node, writer: &LogWriter<imp
         MsgRequestVoteResponse, MsgTimeoutNow,
     };
     let raft = &node.raw.raft;
-    let (leads, is_current) = (raft.state == StateRole::Leader, message.term == raft.term);
+    let leads = raft.state == StateRole::Leader;
+    let is_current = message.term == raft.term;
     match message.get_msg_type() {
         // A leader ignores responses while its vote is not durable: it has sent no append or heartbeat in its term yet.
         MsgAppendResponse | MsgHeartbeatResponse

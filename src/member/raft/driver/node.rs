@@ -166,7 +166,8 @@ impl Node {
 
     /// Whether the cluster has no other member, neither voter nor learner.
     pub fn is_alone(&self) -> bool {
-        let (own, prs) = (self.raw.raft.id, self.raw.raft.prs());
+        let own = self.raw.raft.id;
+        let prs = self.raw.raft.prs();
         prs.get(own).is_some() && prs.iter().all(|(id, _)| *id == own)
     }
 
@@ -188,7 +189,8 @@ impl Node {
     }
 
     pub(super) fn other_voters(&self) -> impl Iterator<Item = (u64, &Progress)> {
-        let (own, prs) = (self.raw.raft.id, self.raw.raft.prs());
+        let own = self.raw.raft.id;
+        let prs = self.raw.raft.prs();
         let others = prs.iter().map(|(id, progress)| (*id, progress));
         others.filter(move |(id, _)| *id != own && prs.conf().voters().contains(*id))
     }
@@ -218,7 +220,8 @@ impl Node {
     /// Drops unsent `MsgSnapshot`s from a term in which this member no longer leads: the snapshot they describe may be outdated.
     pub(super) fn drop_former_snapshots(&mut self) {
         let raft = &mut self.raw.raft;
-        let (leads, term) = (raft.state == StateRole::Leader, raft.term);
+        let leads = raft.state == StateRole::Leader;
+        let term = raft.term;
         raft.msgs.retain(|message| {
             message.get_msg_type() != MessageType::MsgSnapshot || leads && message.term == term
         });

@@ -27,7 +27,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if self.node.step_proposal(Entry { data: batch, context, ..Entry::default() }).is_err() {
             return Err((Unavailable::NoLeader, proposal));
         }
-        let (now, term) = (self.clock.now, self.node.raw.raft.term);
+        let now = self.clock.now;
+        let term = self.node.raw.raft.term;
         // A proposal is bound if only this term's leader can append it. If it is lost in a change of leader, it can then be
         // repeated without being applied twice. A follower's proposal is bound only with the feature `BoundProposals`.
         let is_bound = self.node.raw.raft.state == StateRole::Leader

@@ -65,7 +65,8 @@ impl Retention {
                 output.messages.push(message);
                 continue;
             }
-            let (index, view) = (message.get_snapshot().get_metadata().index, state.published());
+            let index = message.get_snapshot().get_metadata().index;
+            let view = state.published();
             assert_eq!(
                 index,
                 view.applied().0,
@@ -118,12 +119,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Returns a `MsgSnapshot` and the published view, for the [repair](crate::repair) of member `to`. In raft only leaders send
     /// snapshots, so the message's `reject` flag marks this one as no claim to leadership.
     pub(crate) fn announce_repair(&mut self, to: MemberId) -> (Message, View) {
-        let (view, raft) = (self.published().clone(), &mut self.node.raw.raft);
-        let (from, term) = (raft.id, raft.term);
+        let view = self.published().clone();
+        let raft = &mut self.node.raw.raft;
+        let from = raft.id;
+        let term = raft.term;
         let mut message = Message { from, to: to.0, term, reject: true, ..Message::default() };
         message.set_msg_type(MessageType::MsgSnapshot);
         let metadata = message.mut_snapshot().mut_metadata();
-        (metadata.index, metadata.term) = (view.applied().0, view.term().0);
+        metadata.index = view.applied().0;
+        metadata.term = view.term().0;
         metadata.set_conf_state(conf_state::of_members(view.members()));
         if raft.state == StateRole::Leader
             && to.0 != from
@@ -147,7 +151,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub fn install_snapshot(&mut self, message: Message, store: Store) -> Result<(), Fatal> {
         assert!(self.writer.is_idle(), "invariant: no write to the log is in flight");
         assert!(!self.store().is_applying(), "invariant: no entry is applied in part");
-        let (applied, term) = (store.applied().0, store.term().0);
+        let applied = store.applied().0;
+        let term = store.term().0;
         assert!(applied > self.applied().0, "invariant: a snapshot is ahead of the store");
         debug_assert!(
             !self.store().engine().has_jobs(),

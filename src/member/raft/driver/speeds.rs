@@ -151,7 +151,8 @@ impl Speeds {
             };
             if follower.speed.record(tick, timeout) {
                 has_changed = true;
-                let (member, is_slow) = (MemberId(*id), follower.speed.is_slow);
+                let member = MemberId(*id);
+                let is_slow = follower.speed.is_slow;
                 match is_slow {
                     true => {
                         tracing::warn!(%member, "a follower's disk is slow: it acknowledges entries late")

@@ -55,7 +55,8 @@ impl AppliedState {
         if !look_ups.is_empty() {
             self.store.offer(std::mem::take(look_ups));
         }
-        let (index, term) = (Index(entry.index), Term(entry.term));
+        let index = Index(entry.index);
+        let term = Term(entry.term);
         let outcomes = ready!(self.store.apply_slice(index, term, batch, work));
         self.has_changed = true;
         replay::observe(&self.store, entry, &mut self.observer);

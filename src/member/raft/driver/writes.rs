@@ -146,7 +146,8 @@ impl<D: Disk> LogWriter<D> {
         }
         let marker = self.log.sync_marker()?;
         self.begin(marker.number, now);
-        let (write, messages) = (marker.number, Vec::new());
+        let write = marker.number;
+        let messages = Vec::new();
         self.in_flight.push_back(InFlight { write, ready: None, has_vote: false, messages });
         Some(Write { bytes: 0, done: Box::pin(marker.done) })
     }
@@ -154,7 +155,8 @@ impl<D: Disk> LogWriter<D> {
     /// Records that `write` has begun at the tick `now`.
     fn begin(&mut self, write: WriteNumber, now: u64) {
         assert!(write >= self.newest, "invariant: writes begin in the order of their numbers");
-        (self.newest, self.newest_tick) = (write, now);
+        self.newest = write;
+        self.newest_tick = now;
     }
 
     /// Registers that raft-rs' `Ready` number `ready` waits for the newest log write. `messages` are sent once that is durable.
@@ -163,7 +165,8 @@ impl<D: Disk> LogWriter<D> {
             self.newest > self.durable,
             "invariant: a `Ready` waits for a write in flight"
         );
-        let (write, ready) = (self.newest, Some(ready));
+        let write = self.newest;
+        let ready = Some(ready);
         self.in_flight.push_back(InFlight { write, ready, has_vote, messages });
     }
 
@@ -186,7 +189,8 @@ impl<D: Disk> LogWriter<D> {
         assert!(durable >= self.durable, "invariant: a durable write stays durable");
         debug_assert!(durable <= self.newest, "invariant: only the driver writes to its log");
         self.durable = durable;
-        let (mut ready, mut messages) = (None, Vec::new());
+        let mut ready = None;
+        let mut messages = Vec::new();
         while let Some(done) = self.in_flight.pop_front_if(|it| it.write <= durable) {
             ready = done.ready.or(ready);
             messages.extend(done.messages);

@@ -71,7 +71,8 @@ pub(super) struct Group {
 
 /// The transport of the receiver must accept each message of a member.
 fn assert_accepted(message: &Message) {
-    let (from, to) = (MemberId(message.from), MemberId(message.to));
+    let from = MemberId(message.from);
+    let to = MemberId(message.to);
     let bytes = message.write_to_bytes().expect("a message");
     let refused = if message.get_msg_type() == MessageType::MsgSnapshot {
         message::read_snapshot_message(&bytes, from, to).err()
@@ -351,7 +352,8 @@ impl Group {
         for reader in output.released_reads {
             let view = self.driver(id).publish();
             let needed = self.reads.get(&reader).expect("a known read");
-            let (applied, revision) = (view.applied(), view.revision());
+            let applied = view.applied();
+            let revision = view.revision();
             assert!(
                 revision.0 >= *needed,
                 "member {id} reads {reader} at revision {revision}, but {needed} was acknowledged before"
@@ -408,7 +410,8 @@ impl Group {
 
     /// Delivers one message, unless its link is cut or the receiver is down.
     pub(super) fn deliver_one(&mut self, message: Message) {
-        let (from, to) = (message.from, message.to);
+        let from = message.from;
+        let to = message.to;
         assert_accepted(&message);
         let is_lost = self.cuts.contains(&(from, to)) || !self.is_running(to);
         if message.get_msg_type() == MessageType::MsgSnapshot {
@@ -558,7 +561,8 @@ impl Group {
                 );
             }
         }
-        (self.acknowledged, self.refused) = (acknowledged, refused);
+        self.acknowledged = acknowledged;
+        self.refused = refused;
     }
 
     /// Ticks and delivers until there is a leader and all members have applied the same index.

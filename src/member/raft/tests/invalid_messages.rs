@@ -99,7 +99,8 @@ fn a_snapshot_of_another_history_ends_the_member() {
     announced.term += 1;
     let term = announced.term;
     let metadata = announced.mut_snapshot().mut_metadata();
-    (metadata.index, metadata.term) = (committed, term);
+    metadata.index = committed;
+    metadata.term = term;
     metadata.mut_conf_state().voters = vec![1, 2, 3];
     assert!(!group.driver(1).node().wants_snapshot(&announced));
     let ended = group.driver(1).step(announced).expect_err("another cluster");
@@ -122,12 +123,16 @@ fn a_vote_without_a_request_is_ignored() {
         group.tick(2);
         // The member campaigns. Its vote requests wait for its disk.
         let mut grant = message(&mut group, MessageType::MsgRequestPreVoteResponse);
-        (grant.from, grant.to, grant.term) = (3, 2, before.0 + 1);
+        grant.from = 3;
+        grant.to = 2;
+        grant.term = before.0 + 1;
         group.driver(2).step(grant).expect("a valid or early vote");
         group.work(2);
     }
     let mut vote = message(&mut group, MessageType::MsgRequestVoteResponse);
-    (vote.from, vote.to, vote.term) = (3, 2, before.0 + 1);
+    vote.from = 3;
+    vote.to = 2;
+    vote.term = before.0 + 1;
     group.driver(2).step(vote).expect("it is ignored");
     assert!(!group.driver(2).node().leads());
     group.node(2).holds_writes = false;
@@ -171,7 +176,8 @@ fn a_snapshot_of_a_former_leadership_is_not_sent() {
     group.deliver(0, 0, 1000);
     group.shrink_window(1);
     let mut rejected = message(&mut group, MessageType::MsgAppendResponse);
-    (rejected.index, rejected.reject) = (group.driver(1).node().last_index().0 - 1, true);
+    rejected.index = group.driver(1).node().last_index().0 - 1;
+    rejected.reject = true;
     let mut timeout_now = message(&mut group, MessageType::MsgTimeoutNow);
     timeout_now.term += 1;
     for message in [rejected, timeout_now] {
@@ -195,7 +201,9 @@ fn a_response_of_an_unsent_term_is_ignored() {
     let mut timeout_now = message(&mut group, MessageType::MsgTimeoutNow);
     timeout_now.term += 1;
     let mut rejected = message(&mut group, MessageType::MsgAppendResponse);
-    (rejected.term, rejected.index, rejected.reject) = (timeout_now.term + 1, last, true);
+    rejected.term = timeout_now.term + 1;
+    rejected.index = last;
+    rejected.reject = true;
     // Both messages arrive before the driver advances.
     for message in [timeout_now, rejected] {
         group.driver(1).step(message).expect("it is valid or ignored");

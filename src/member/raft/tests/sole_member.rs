@@ -140,8 +140,9 @@ fn puts_are_acknowledged_in_order_when_writes_complete_out_of_order() {
     }
     assert_eq!(writes.len(), 3, "several writes are in flight");
     let mut writes = writes.into_iter();
-    let (first, second, third) =
-        (writes.next().unwrap(), writes.next().unwrap(), writes.next().unwrap());
+    let first = writes.next().unwrap();
+    let second = writes.next().unwrap();
+    let third = writes.next().unwrap();
     complete(&mut driver, third);
     assert!(acknowledged(&settle(&mut driver)).is_empty());
     complete(&mut driver, first);
@@ -288,7 +289,8 @@ fn open_both(disk: &MemoryDisk, start: u64) -> Option<Result<TestDriver, Fatal>>
 fn run_with_checkpoints(disk: &MemoryDisk, start: u64, from: u32, puts: u32) -> u32 {
     let Some(driver) = open_both(disk, start) else { return from };
     let mut driver = driver.unwrap();
-    let (mut count, mut proposed) = (from, from);
+    let mut count = from;
+    let mut proposed = from;
     loop {
         if settle_unless_crashed(disk, &mut driver, &mut count).is_none() {
             return count;

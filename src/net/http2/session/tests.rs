@@ -126,7 +126,8 @@ fn frames_may_arrive_in_any_pieces() {
 #[test]
 fn protocol_errors_end_the_connection() {
     let protocol = ErrorCode::PROTOCOL_ERROR;
-    let (size, flow) = (ErrorCode::FRAME_SIZE_ERROR, ErrorCode::FLOW_CONTROL_ERROR);
+    let size = ErrorCode::FRAME_SIZE_ERROR;
+    let flow = ErrorCode::FLOW_CONTROL_ERROR;
     let open = frame(kind::HEADERS, CALL, 1, &block(&[]));
     let oversized = [0, 0x40, 1, kind::DATA, 0, 0, 0, 0, 1];
     let cases: [(&str, Vec<u8>, ErrorCode); 22] = [

@@ -106,13 +106,15 @@ impl Batch {
     pub(super) fn since(&self, start: i64, bytes_max: usize) -> Vec<Bytes> {
         let before = self.ends.partition_point(|(revision, _)| *revision < start);
         let begin = before.checked_sub(1).and_then(|last| self.ends.get(last));
-        let (mut parts, mut begin) = (Vec::new(), begin.map_or(0, |(_, end)| *end));
+        let mut parts = Vec::new();
+        let mut begin = begin.map_or(0, |(_, end)| *end);
         let mut ends = &self.ends[before..];
         while !ends.is_empty() {
             let count = ends.partition_point(|(_, end)| end - begin < bytes_max).max(1);
             let (_, end) = ends[count - 1];
             parts.push(self.bytes.slice(begin..end));
-            (begin, ends) = (end, &ends[count..]);
+            begin = end;
+            ends = &ends[count..];
         }
         parts
     }

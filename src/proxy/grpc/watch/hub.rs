@@ -122,7 +122,8 @@ impl Hub {
     }
 
     pub fn watched(&self) -> Watched {
-        let (watchers, feeds) = (self.watchers.len(), self.feeds.len());
+        let watchers = self.watchers.len();
+        let feeds = self.feeds.len();
         Watched { watchers, feeds, events_saved: self.events_saved }
     }
 
@@ -278,7 +279,8 @@ impl Hub {
     /// Creates a shared watch at the cluster, from the first revision whose events have not arrived.
     pub(super) fn reopen(&mut self, feed: usize) {
         let Feed { topic, next, state, arriving, .. } = &mut self.feeds[feed];
-        (*state, *arriving) = (State::Opening, Arriving::default());
+        *state = State::Opening;
+        *arriving = Arriving::default();
         let upstream = self.by_identity.get(&topic.identity);
         let upstream = upstream.and_then(|upstream| self.upstreams.get_mut(*upstream));
         let upstream = upstream.expect("invariant: a watcher's stream keeps its upstream");
@@ -314,7 +316,8 @@ impl Hub {
         if std::mem::replace(is_created, true) {
             return;
         }
-        let (stream, id) = (*stream, *id);
+        let stream = *stream;
+        let id = *id;
         let created = WatchResponse { watch_id: id, created: true, ..self.response() };
         self.respond(stream, &created);
     }
@@ -364,7 +367,8 @@ impl Hub {
             self.streams[stream].ready.push_back(key);
             let header = ResponseHeader { revision: batch.next() - 1, ..self.header };
             let head = WatchResponse { watch_id: id, header: Some(header), ..Default::default() };
-            let (count, responses) = (parts.len(), &mut self.streams[stream].responses);
+            let count = parts.len();
+            let responses = &mut self.streams[stream].responses;
             responses.extend(parts.into_iter().enumerate().map(|(nth, events)| {
                 Outgoing::new(&WatchResponse { fragment: nth + 1 < count, ..head.clone() }, events)
             }));

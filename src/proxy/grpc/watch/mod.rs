@@ -44,7 +44,8 @@ pub(super) async fn watch(proxy: &Rc<Proxy>, metadata: Metadata, mut stream: Box
         runtime::spawn_local(keep_upstream(Rc::clone(proxy), upstream, identity.clone())).detach();
     }
     let drained = after(proxy.drained(), Some(Unavailable::Stopped.into()));
-    let (client, served): (_, &Proxy) = (Client { identity, token }, proxy);
+    let client = Client { identity, token };
+    let served: &Proxy = proxy;
     let mut requests = Requests { client: &client, checking: None, has_ended: false };
     let served = poll_fn(|context| poll(served, key, &mut *stream, &mut requests, context));
     let end = or(drained, served).await;
@@ -170,7 +171,9 @@ fn poll<'a>(
 /// already has would skip the cluster's check, although tokens, permissions or the auth setting may have changed since it began.
 async fn check(proxy: &Proxy, client: &Client, create: &WatchCreateRequest) -> Result<(), Status> {
     let (key, range_end) = watched_keys(create);
-    let (serializable, count_only, limit) = (true, true, 1);
+    let serializable = true;
+    let count_only = true;
+    let limit = 1;
     let range =
         RangeRequest { key, range_end, serializable, count_only, limit, ..RangeRequest::default() };
     let metadata = Metadata { token: client.token.clone(), needs_leader: false };

@@ -64,7 +64,9 @@ impl Cluster {
                 }
             }
         }
-        let (header, newest, compacted) = (self.header(), self.revision, self.compacted);
+        let header = self.header();
+        let newest = self.revision;
+        let compacted = self.compacted;
         for (&watch_id, next) in &mut self.watches {
             let response = WatchResponse { header, watch_id, ..WatchResponse::default() };
             if *next < compacted {
@@ -134,7 +136,8 @@ fn seen(hub: &mut Hub, stream: usize) -> Vec<i64> {
 
 #[test]
 fn fragments_of_the_cluster_are_joined_and_divided_as_each_client_wants() {
-    let (mut hub, mut cluster) = (Hub::default(), Cluster { revision: 7, ..Cluster::default() });
+    let mut hub = Hub::default();
+    let mut cluster = Cluster { revision: 7, ..Cluster::default() };
     let [whole, divided] = [false, true].map(|fragment| {
         let stream = hub.open(Identity::Guest, false).0;
         hub.create(stream, &WatchCreateRequest { fragment, ..request(0) });
@@ -142,7 +145,8 @@ fn fragments_of_the_cluster_are_joined_and_divided_as_each_client_wants() {
     });
     cluster.settle(&mut hub);
     let fragment = |cluster: &Cluster, fragment| {
-        let (watch_id, events) = (cluster.id_next, vec![event(8); 30]);
+        let watch_id = cluster.id_next;
+        let events = vec![event(8); 30];
         WatchResponse { watch_id, fragment, events, ..WatchResponse::default() }
     };
     // The first attempt breaks off.
@@ -161,7 +165,8 @@ fn fragments_of_the_cluster_are_joined_and_divided_as_each_client_wants() {
 
 #[test]
 fn watchers_of_the_same_keys_share_a_watch() {
-    let (mut hub, mut cluster) = (Hub::default(), Cluster { revision: 7, ..Cluster::default() });
+    let mut hub = Hub::default();
+    let mut cluster = Cluster { revision: 7, ..Cluster::default() };
     let streams: Vec<usize> = (0..100).map(|_| hub.open(Identity::Guest, false).0).collect();
     for stream in &streams {
         hub.create(*stream, &request(0));
@@ -174,7 +179,8 @@ fn watchers_of_the_same_keys_share_a_watch() {
     cluster.put();
     cluster.settle(&mut hub);
     // One watcher begins in the past, and one after the newest revision that the proxy knows.
-    let (past, now) = (hub.open(Identity::Guest, false).0, hub.open(Identity::Guest, false).0);
+    let past = hub.open(Identity::Guest, false).0;
+    let now = hub.open(Identity::Guest, false).0;
     hub.create(past, &request(8));
     hub.raise_revision(9);
     hub.create(now, &request(0));
@@ -190,9 +196,11 @@ fn watchers_of_the_same_keys_share_a_watch() {
 
 #[test]
 fn an_older_start_gets_its_own_watch_until_it_has_caught_up() {
-    let (mut hub, mut cluster) = (Hub::default(), Cluster::default());
+    let mut hub = Hub::default();
+    let mut cluster = Cluster::default();
     (0..5).for_each(|_| cluster.put());
-    let (now, past) = (hub.open(Identity::Guest, false).0, hub.open(Identity::Guest, false).0);
+    let now = hub.open(Identity::Guest, false).0;
+    let past = hub.open(Identity::Guest, false).0;
     hub.create(now, &request(0));
     cluster.settle(&mut hub);
     hub.create(past, &request(3));
@@ -209,7 +217,8 @@ fn an_older_start_gets_its_own_watch_until_it_has_caught_up() {
 
 #[test]
 fn a_compacted_start_ends_only_the_watchers_that_need_it() {
-    let (mut hub, mut cluster) = (Hub::default(), Cluster::default());
+    let mut hub = Hub::default();
+    let mut cluster = Cluster::default();
     (0..9).for_each(|_| cluster.put());
     cluster.compacted = 5;
     let stream = hub.open(Identity::Guest, false).0;
@@ -225,8 +234,10 @@ fn a_compacted_start_ends_only_the_watchers_that_need_it() {
 
 #[test]
 fn a_compacted_start_does_not_end_other_watchers() {
-    let (mut hub, mut cluster) = (Hub::default(), Cluster { revision: 10, ..Cluster::default() });
-    let (live, old) = (hub.open(Identity::Guest, false).0, hub.open(Identity::Guest, false).0);
+    let mut hub = Hub::default();
+    let mut cluster = Cluster { revision: 10, ..Cluster::default() };
+    let live = hub.open(Identity::Guest, false).0;
+    let old = hub.open(Identity::Guest, false).0;
     hub.create(live, &request(0));
     cluster.settle(&mut hub);
     // Other keys were written since.
@@ -242,8 +253,10 @@ fn a_compacted_start_does_not_end_other_watchers() {
 
 #[test]
 fn a_start_in_the_future_does_not_delay_others() {
-    let (mut hub, mut cluster) = (Hub::default(), Cluster { revision: 3, ..Cluster::default() });
-    let (future, now) = (hub.open(Identity::Guest, false).0, hub.open(Identity::Guest, false).0);
+    let mut hub = Hub::default();
+    let mut cluster = Cluster { revision: 3, ..Cluster::default() };
+    let future = hub.open(Identity::Guest, false).0;
+    let now = hub.open(Identity::Guest, false).0;
     hub.create(future, &request(6));
     cluster.settle(&mut hub);
     hub.create(now, &request(0));
@@ -260,8 +273,8 @@ fn a_start_in_the_future_does_not_delay_others() {
 fn no_event_is_lost_or_repeated() {
     for seed in 0..40 {
         let mut random = fastrand::Rng::with_seed(seed);
-        let (mut hub, mut cluster) =
-            (Hub::default(), Cluster { revision: 3, ..Default::default() });
+        let mut hub = Hub::default();
+        let mut cluster = Cluster { revision: 3, ..Default::default() };
         // Start and next expected revision of each watcher. 0: known when the watcher is created.
         let mut watchers: BTreeMap<usize, i64> = BTreeMap::new();
         let keeper = hub.open(Identity::Guest, false).0;

@@ -145,7 +145,9 @@ impl Hub {
                 self.join(key, topic.clone());
                 continue;
             }
-            let (stream, id, is_created) = (watcher.stream, watcher.id, watcher.is_created);
+            let stream = watcher.stream;
+            let id = watcher.id;
+            let is_created = watcher.is_created;
             let is_refused = response.created && !is_created;
             let ended = WatchResponse {
                 watch_id: if is_refused { NO_WATCH_ID } else { id },
@@ -257,7 +259,8 @@ impl Hub {
 
     /// Whether shared watch `to` can take over the watchers of `from`: it runs, does not lag `from`, and has their next events.
     fn can_replace(&self, from: usize, to: usize) -> bool {
-        let (from, to) = (&self.feeds[from], &self.feeds[to]);
+        let from = &self.feeds[from];
+        let to = &self.feeds[to];
         let is_running = to.is_confirmed && to.state != State::Paused;
         is_running
             && to.next >= from.next

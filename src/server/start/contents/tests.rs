@@ -76,7 +76,8 @@ impl Site {
     }
 
     fn start_or_join(&self, wal_dir: Option<&str>, joins: bool) -> Result<bool, DataDirError> {
-        let (data_dir, wal_dir) = (self.path("data"), wal_dir.map(|name| self.path(name)));
+        let data_dir = self.path("data");
+        let wal_dir = wal_dir.map(|name| self.path(name));
         let config = Config { data_dir, wal_dir, auto_rejoin: joins, ..Config::default() };
         let mut data_dir = DataDir::open(&config.data_dir)?;
         prepare(&config, &mut data_dir)?;
@@ -155,8 +156,8 @@ fn two_sets_of_data_are_refused_with_both_named() {
         ("data/member/wal/0-0.wal", "data/member/wal"),
         ("data/member/member/snap/urd/identity.json", "data/member/member"),
     ] {
-        let (flat, current) =
-            (Site::flat(), Site::with(&["data/member/snap/urd/identity.json", name]));
+        let flat = Site::flat();
+        let current = Site::with(&["data/member/snap/urd/identity.json", name]);
         flat.add(name);
         let text = flat.refusal(None);
         assert!(text.contains("data/tree") && text.contains(other), "{text}");

@@ -134,7 +134,8 @@ impl Registration {
         match members.get(..size) {
             Some(first) if first.iter().all(|member| member.key != self.key.as_bytes()) => {
                 let members = first.iter().map(|member| text(&member.value)).collect::<Vec<_>>();
-                let (token, members) = (self.token.clone(), members.join(","));
+                let token = self.token.clone();
+                let members = members.join(",");
                 Err(TokenError::Full { token, size, members })
             }
             _ => Ok(()),

@@ -81,7 +81,8 @@ fn users_are_listed_with_their_roles_and_roles_with_their_permissions() {
     let auth = view.auth();
     assert!(auth.users().map(|user| &**user.name()).eq(["ann", "bob", "root"]));
     assert!(auth.roles().map(|role| &**role.name()).eq(["reader", "writer"]));
-    let (ann, bob) = (auth.user("ann").unwrap(), auth.user("bob").unwrap());
+    let ann = auth.user("ann").unwrap();
+    let bob = auth.user("bob").unwrap();
     assert_eq!(ann.roles(), ["reader", "writer"]);
     assert_eq!((ann.password_hash(), ann.has_no_password()), (&hash(), false));
     assert_eq!((bob.password_hash(), bob.has_no_password()), (&Bytes::new(), true));

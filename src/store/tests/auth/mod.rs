@@ -62,12 +62,14 @@ fn change_password(name: &str, hashed_password: &str) -> Command {
 }
 
 fn grant_role(user: &str, role: &str) -> Command {
-    let (user, role) = (user.to_owned(), role.to_owned());
+    let user = user.to_owned();
+    let role = role.to_owned();
     Command::Auth(AuthRequest::UserGrantRole(AuthUserGrantRoleRequest { user, role }))
 }
 
 fn revoke_role(user: &str, role: &str) -> Command {
-    let (name, role) = (user.to_owned(), role.to_owned());
+    let name = user.to_owned();
+    let role = role.to_owned();
     Command::Auth(AuthRequest::UserRevokeRole(AuthUserRevokeRoleRequest { name, role }))
 }
 
@@ -98,7 +100,8 @@ fn revoke(role: &str, key: &str, range_end: &str) -> Command {
 }
 
 fn login(user: &str, token: &str, revision: u64) -> Command {
-    let (user, token) = (user.to_owned(), token.to_owned());
+    let user = user.to_owned();
+    let token = token.to_owned();
     Command::Auth(AuthRequest::Authenticate(Authenticate { user, token, revision }))
 }
 

@@ -102,7 +102,8 @@ fn a_lease_needs_the_permissions_of_its_keys() {
     assert_eq!(feed.refusal("ann", &revocation(3)), unknown);
 
     let view = feed.view();
-    let (ann, root) = (caller(&feed, "ann"), caller(&feed, "root"));
+    let ann = caller(&feed, "ann");
+    let root = caller(&feed, "root");
     let check = |caller: Option<&Caller>, id| {
         let id = LeaseId(id);
         let keys = view.permit_lease_keys(caller, id).err();
@@ -177,7 +178,8 @@ fn a_members_own_requests_need_no_permission() {
     let mut feed = guarded();
     feed.manage(&[lease(1), put_in("a", 1)]);
     let alarm = |action: AlarmAction| {
-        let (action, alarm) = (action as i32, AlarmType::Nospace as i32);
+        let action = action as i32;
+        let alarm = AlarmType::Nospace as i32;
         Command::Alarm(AlarmRequest { action, member_id: 1, alarm })
     };
     for command in [
@@ -251,7 +253,8 @@ fn a_caller_is_needed_to_change_users() {
 #[test]
 fn reads_are_checked_against_their_own_view() {
     let mut feed = guarded();
-    let (view, ann) = (feed.view(), caller(&feed, "ann"));
+    let view = feed.view();
+    let ann = caller(&feed, "ann");
     let check = |view: &crate::View, caller: &Caller, key: &str, end: &str| {
         view.auth().check_range(Some(caller), key.as_bytes(), end.as_bytes()).err()
     };
@@ -298,7 +301,8 @@ fn an_earlier_view_keeps_its_permissions() {
 #[test]
 fn alarms_are_checked_before_permissions() {
     let mut feed = guarded();
-    let (action, alarm) = (AlarmAction::Activate as i32, AlarmType::Nospace as i32);
+    let action = AlarmAction::Activate as i32;
+    let alarm = AlarmType::Nospace as i32;
     ok(feed.apply(&Command::Alarm(AlarmRequest { action, member_id: 1, alarm })));
     assert_eq!(feed.refusal("ann", &Command::Put(put("a", "1"))), Some(Rejected::NoSpace));
 }

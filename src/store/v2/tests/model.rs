@@ -128,7 +128,8 @@ fn run(seed: u64) {
         }
         let view = feed.view();
         assert_eq!(view.v2_index(), oracle.index, "{at}");
-        let (wanted, recursive) = (Path::new(path(&mut rng)), rng.bool());
+        let wanted = Path::new(path(&mut rng));
+        let recursive = rng.bool();
         let expected = oracle.get(wanted.as_str(), recursive, feed.now);
         assert_eq!(view.v2_get(&wanted, recursive, feed.now), expected, "{at}: {wanted}");
         let slice = rng.usize(1..4);
@@ -221,7 +222,8 @@ fn a_reopened_store_continues_like_the_original() {
 
     let reopened = block_on(urd_engine::open(&disk.copy())).expect("sound files");
     let mut copy = Store::open(reopened).expect("a store");
-    let (view, copied) = (store.view(), copy.view());
+    let view = store.view();
+    let copied = copy.view();
     assert_eq!(copied.v2(), view.v2());
     assert_eq!(copied.v2_hash(), view.v2_hash());
     assert_eq!(apply(&mut copy, after), apply(&mut store, after));

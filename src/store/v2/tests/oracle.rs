@@ -167,7 +167,8 @@ impl Oracle {
 
     /// Returns the number of events.
     pub(super) fn expire(&mut self, now: i64, nodes_max: usize, bound: usize) -> u64 {
-        let (mut events, mut removed) = (0, 0);
+        let mut events = 0;
+        let mut removed = 0;
         while removed < nodes_max {
             let expired = self
                 .nodes
@@ -234,7 +235,8 @@ impl Oracle {
             let removed_dir = event.prev_node.as_ref().is_some_and(|node| node.dir)
                 && matches!(event.action, EventAction::Delete | EventAction::Expire);
             let parts = |path: &str| order(path);
-            let (key_parts, own_parts) = (parts(key), parts(path));
+            let key_parts = parts(key);
+            let own_parts = parts(path);
             let below = key_parts.strip_prefix(own_parts.as_slice());
             let is_hidden = below.is_some_and(|rest| rest.iter().any(|it| it.starts_with('_')));
             key == path

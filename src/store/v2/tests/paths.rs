@@ -53,7 +53,8 @@ fn keys_are_in_depth_first_order() {
     }
     for path in &ordered {
         let own = keys::node(path);
-        let (begin, end) = (keys::content(&own), keys::after(&own));
+        let begin = keys::content(&own);
+        let end = keys::after(&own);
         for other in &ordered {
             let is_content = path != other && Path::new(other).is_within(path);
             let is_between = (begin.clone()..end.clone()).contains(&keys::node(other));

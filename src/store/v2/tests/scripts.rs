@@ -54,7 +54,8 @@ fn answer(feed: &mut Feed, command: &str) -> String {
             };
         }
         "wait" => {
-            let (recursive, hidden) = (has("recursive"), has("hidden"));
+            let recursive = has("recursive");
+            let hidden = has("hidden");
             let interest = Interest { path: Path::new(path), recursive, hidden };
             let view = feed.view();
             return match first_event(&view, &interest, number(2).expect("an index")) {
@@ -139,6 +140,7 @@ fn show_tree(node: &Node, depth: usize) -> String {
 }
 
 fn show_error(error: &Error) -> String {
-    let (code, cause) = (error.code, &error.cause);
+    let code = error.code;
+    let cause = &error.cause;
     format!("error {} {} ({cause}) at {}\n", code.number(), code.message(), error.index)
 }

@@ -61,7 +61,9 @@ impl Watch {
         let mut watch = Watch { stop: Vec::new(), threads: Vec::new() };
         for (text, endpoint) in common.endpoints.iter().zip(endpoints) {
             let (stop, stopped) = mpsc::channel();
-            let (url, tls, ready) = (url(text, &endpoint.authority), tls.clone(), ready.clone());
+            let url = url(text, &endpoint.authority);
+            let tls = tls.clone();
+            let ready = ready.clone();
             let sample = move || {
                 let mut samples = Samples::default();
                 samples.take(&url, &tls);
@@ -149,7 +151,8 @@ impl Samples {
         let next = self.samples.partition_point(|(time, _)| *time < at);
         let (end, after) = *self.samples.get(next).or(self.samples.last())?;
         let (begin, before) = self.samples[next.saturating_sub(1)];
-        let (before, after) = (before?, after?);
+        let before = before?;
+        let after = after?;
         let length = end.saturating_duration_since(begin).as_secs_f64().max(f64::EPSILON);
         let part = (at.saturating_duration_since(begin).as_secs_f64() / length).min(1.0);
         let between = |before: f64, after: f64| before + (after - before) * part;

@@ -296,7 +296,8 @@ fn times(ratio: f64) -> String {
 /// Renders the plots of the servers' CPU and memory use.
 fn servers(runs: &[&Run]) -> String {
     let end = end(runs);
-    let (mut cpu, mut memory) = (Vec::new(), Vec::new());
+    let mut cpu = Vec::new();
+    let mut memory = Vec::new();
     for (nth, run) in runs.iter().enumerate() {
         for (member, of) in run.members.iter().enumerate().filter(|(_, of)| of.error.is_none()) {
             let name = match runs.len() {
@@ -348,7 +349,8 @@ fn kinds(runs: &[&Run]) -> String {
     let axis = latency_axis(runs.iter().flat_map(|run| &run.kind_curves));
     let mut plots = String::new();
     for name in names {
-        let (mut curves, mut counts) = (Vec::new(), Vec::new());
+        let mut curves = Vec::new();
+        let mut counts = Vec::new();
         for (nth, run) in runs.iter().enumerate() {
             let Some(at) = run.report.kinds.iter().position(|kind| kind.name == name) else {
                 continue;
@@ -431,7 +433,8 @@ mod tests {
 
     /// A run of `seconds` with a server. Its requests fail in the second second.
     fn run(name: &str, seconds: u64) -> Run {
-        let (mut histogram, mut latencies) = (latency_histogram(), Latencies::new());
+        let mut histogram = latency_histogram();
+        let mut latencies = Latencies::new();
         let mut over_time = Vec::new();
         for second in 0..seconds {
             for nth in 1..=100 {
@@ -495,7 +498,8 @@ mod tests {
 
     #[test]
     fn two_runs_have_their_ratio() {
-        let (first, second) = (run("urd", 3), run("etcd", 6));
+        let first = run("urd", 3);
+        let second = run("etcd", 6);
         let page = page(&[&first, &second]).unwrap();
         assert!(page.contains("<td>100</td><td>100</td><td>1.00 ×</td>"), "{page}");
         assert!(page.contains("Latency of urd") && page.contains("Latency of etcd"));

@@ -41,7 +41,8 @@ impl Series {
             };
             // Begin each segment with `h0`, a line of length 0, so that a lone point shows as a dot.
             let (command, end) = if is_first { ("M", "h0") } else { ("L", "") };
-            let (x, y) = (across * WIDTH, (1.0 - axis.place(value)) * HEIGHT);
+            let x = across * WIDTH;
+            let y = (1.0 - axis.place(value)) * HEIGHT;
             path += &format!("{command}{x:.1} {y:.0}{end}");
             is_first = false;
         }
@@ -76,7 +77,9 @@ impl Plot {
         }
         drawing += &format!("<path class=\"grid\" d=\"{grid}\"/>");
         for series in &self.series {
-            let (run, shade, line) = (series.run, series.shade, series.line(&self.axis));
+            let run = series.run;
+            let shade = series.shade;
+            let line = series.line(&self.axis);
             let many = if series.points.len() > MANY { " many" } else { "" };
             let class = format_args!("run{run} shade{shade}{many}");
             drawing += &format!("<path class=\"{class}\" d=\"{line}\"/>");

@@ -34,7 +34,8 @@ impl Setup {
 
 /// Joins the command line, quoted for a shell, without passwords and without the directory of the program.
 fn command(words: impl Iterator<Item = String>) -> String {
-    let (mut line, mut before) = (Vec::new(), String::new());
+    let mut line = Vec::new();
+    let mut before = String::new();
     for (nth, word) in words.enumerate() {
         let shown = match word.split_once('=') {
             _ if nth == 0 => {

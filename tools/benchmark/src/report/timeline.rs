@@ -194,7 +194,8 @@ mod tests {
     #[test]
     fn long_runs_have_long_intervals() {
         const SECONDS: usize = 3 * INTERVALS_MAX;
-        let (mut first, mut second) = (Latencies::new(), Latencies::new());
+        let mut first = Latencies::new();
+        let mut second = Latencies::new();
         (0..SECONDS).for_each(|nth| first.record(nth, 1000));
         second.record(7, 1_000_000);
         first.merge(second);

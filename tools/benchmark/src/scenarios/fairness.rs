@@ -120,7 +120,9 @@ impl Fairness {
             return Ok(());
         }
         let fill = |client: u64| {
-            let (this, site, channel) = (self.clone(), site.clone(), channel.clone());
+            let this = self.clone();
+            let site = site.clone();
+            let channel = channel.clone();
             runtime::spawn_local(async move {
                 let step = (FILL_CLIENTS * FILL_OPS) as usize;
                 for first in (client * FILL_OPS..this.args.keys).step_by(step) {
@@ -138,9 +140,12 @@ impl Fairness {
 
     /// Starts a thread with the clients that list all keys in a loop. They connect, and wait until [`Listers::begins`] is set.
     fn start_listers(self: &Arc<Self>, dial: &Dial) -> Listers {
-        let (begins, stops) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-        let (this, dial) = (self.clone(), dial.clone());
-        let (begin, stop) = (begins.clone(), stops.clone());
+        let begins = Arc::new(AtomicBool::new(false));
+        let stops = Arc::new(AtomicBool::new(false));
+        let this = self.clone();
+        let dial = dial.clone();
+        let begin = begins.clone();
+        let stop = stops.clone();
         let thread = std::thread::spawn(move || {
             executor()?.run(async move {
                 let lists = Rc::new(RefCell::new(Lists::default()));
@@ -148,8 +153,10 @@ impl Fairness {
                 for _ in 0..this.args.listers {
                     let connected = Channel::connect(dial.clone()).await;
                     let channel = connected.map_err(|error| error.to_string())?;
-                    let (this, lists) = (this.clone(), lists.clone());
-                    let (begin, stop) = (begin.clone(), stop.clone());
+                    let this = this.clone();
+                    let lists = lists.clone();
+                    let begin = begin.clone();
+                    let stop = stop.clone();
                     listing.push(runtime::spawn_local(async move {
                         is_set(&begin).await;
                         is_set(&stop).or(this.list_again_and_again(&channel, &lists)).await;
@@ -266,7 +273,8 @@ impl Scenario for Fairness {
                 if !self.is_alone(&request) {
                     listers.begins.store(true, Ordering::SeqCst);
                 }
-                let (this, there) = (self.clone(), site.clone());
+                let this = self.clone();
+                let there = site.clone();
                 puts.push(runtime::spawn_local(async move { this.put(&there, request).await }));
             }
             // Stop the listing clients before awaiting the puts: a put that they starve would otherwise prolong the run. That

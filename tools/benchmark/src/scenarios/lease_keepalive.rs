@@ -132,7 +132,9 @@ impl Scenario for LeaseKeepalive {
     fn run(self: Arc<Self>, site: Rc<Site>) -> Running {
         Box::pin(async move {
             let grant = |client: &Client| {
-                let (this, site, client) = (self.clone(), site.clone(), client.clone());
+                let this = self.clone();
+                let site = site.clone();
+                let client = client.clone();
                 runtime::spawn_local(async move { this.grant(&site, &client).await })
             };
             let keepers = try_join(site.clients().iter().map(grant)).await?;

@@ -68,7 +68,8 @@ pub(super) async fn pages(
     take: Take<'_>,
 ) -> Result<Read, String> {
     let mut request = request.clone();
-    let (mut keys, mut parts) = (0, 0);
+    let mut keys = 0;
+    let mut parts = 0;
     loop {
         let (page, at): (RangeResponse, _) = site.call(channel, Method::Range, &request).await?;
         parts += 1;

@@ -285,7 +285,8 @@ impl Site {
     {
         let operation = Rc::new(operation);
         let drive = |client: Client| {
-            let (site, operation) = (self.clone(), operation.clone());
+            let site = self.clone();
+            let operation = operation.clone();
             runtime::spawn_local(async move {
                 while let Some(request) = site.next().await {
                     match operation(&site, &client, request).await {

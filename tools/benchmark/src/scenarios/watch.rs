@@ -98,7 +98,8 @@ impl Watch {
         let keys: Vec<(Bytes, usize)> = (0..total).map(watched).collect();
         let targets = if args.prefix { 1 } else { different.len() };
         let writes = Arc::new(Writes::new(targets, Measure::FromPutToo));
-        let (value, memory) = (value(seed, args.val_size), ServerMemory::new(args.memory)?);
+        let value = value(seed, args.val_size);
+        let memory = ServerMemory::new(args.memory)?;
         Ok(Watch { args: args.clone(), value, keys, writes, memory })
     }
 
@@ -109,7 +110,8 @@ impl Watch {
 
     /// The watchers of stream `stream`.
     fn watchers(self: &Arc<Self>, stream: u64) -> impl Iterator<Item = WatcherPlan> + use<> {
-        let (this, per_stream) = (self.clone(), self.args.watch_per_stream);
+        let this = self.clone();
+        let per_stream = self.args.watch_per_stream;
         (stream * per_stream..(stream + 1) * per_stream).map(move |nth| {
             let (key, target) = this.key(nth);
             let (key, range_end) = match this.args.prefix {

@@ -75,13 +75,15 @@ pub(crate) struct WatchLatency {
 impl WatchLatency {
     pub(crate) fn new(args: &WatchLatencyArgs, seed: u64) -> Result<WatchLatency, String> {
         let writes = Arc::new(Writes::new(1, Measure::FromPutToo));
-        let (key, value) = (value(seed, args.key_size), value(seed, args.val_size));
+        let key = value(seed, args.key_size);
+        let value = value(seed, args.val_size);
         let memory = ServerMemory::new(args.memory)?;
         Ok(WatchLatency { args: args.clone(), key, value, writes, memory })
     }
 
     fn watchers(&self) -> impl Iterator<Item = WatcherPlan> + use<> {
-        let (key, prev_kv) = (self.key.clone(), self.args.prevkv);
+        let key = self.key.clone();
+        let prev_kv = self.args.prevkv;
         let request = WatchCreateRequest { key, prev_kv, ..WatchCreateRequest::default() };
         repeat_n(WatcherPlan { request, target: 0 }, self.args.watchers_per_stream as usize)
     }

@@ -201,7 +201,9 @@ impl Feed {
         plans: impl Fn(u64) -> P,
     ) -> Vec<runtime::Task<Result<Feed, String>>> {
         let open = |(nth, stream): (usize, u64)| {
-            let (site, writes, plans) = (site.clone(), writes.clone(), plans(stream));
+            let site = site.clone();
+            let writes = writes.clone();
+            let plans = plans(stream);
             runtime::spawn_local(async move {
                 let stream = site.channel(nth).open(Method::Watch.path());
                 let feed = Feed { stream, watchers: RefCell::default() };
@@ -340,8 +342,10 @@ impl Following {
         let feeds: Vec<_> = feeds.into_iter().map(Rc::new).collect();
         let broken = Rc::new(Cell::new(false));
         let follow = |feed: &Rc<Feed>| {
-            let (site, writes) = (site.clone(), writes.clone());
-            let (feed, broken) = (feed.clone(), broken.clone());
+            let site = site.clone();
+            let writes = writes.clone();
+            let feed = feed.clone();
+            let broken = broken.clone();
             runtime::spawn_local(async move {
                 let error = feed.receive_events(&site, &writes).await;
                 broken.set(true);
@@ -359,7 +363,8 @@ impl Following {
 
     /// Waits for the events of all writes, until none has arrived for `timeout`. Then checks each watcher's number of events.
     pub(super) async fn finish(self, site: &Site, writes: &Writes, timeout: Duration) {
-        let (mut before, mut deadline) = (0, Instant::now() + timeout);
+        let mut before = 0;
+        let mut deadline = Instant::now() + timeout;
         while !self.broken.get() {
             let events = self.events();
             let written = writes.all_written();
@@ -367,7 +372,8 @@ impl Following {
                 break;
             }
             if events != before || !written {
-                (before, deadline) = (events, Instant::now() + timeout);
+                before = events;
+                deadline = Instant::now() + timeout;
             }
             if Instant::now() > deadline {
                 break;

@@ -346,7 +346,8 @@ impl Shared {
         let mut waiting = self.waiting.borrow_mut();
         while connection.capacity() > 0 && !is_renewing {
             let Some(call) = waiting.pop_front() else { break };
-            let (path, keep) = (call.path, call.keep);
+            let path = call.path;
+            let keep = call.keep;
             let mut state = call.state.borrow_mut();
             let stream = if call.open_ended {
                 let stream = connection.open_stream(path, call.clone());
@@ -373,7 +374,8 @@ impl Shared {
         self.bytes_sent.update(|bytes| bytes + std::mem::take(&mut link.transport.bytes_sent));
         self.bytes_received
             .update(|bytes| bytes + std::mem::take(&mut link.transport.bytes_received));
-        let (mut messages, mut finished) = (Vec::new(), Vec::new());
+        let mut messages = Vec::new();
+        let mut finished = Vec::new();
         link.connection.take_messages(&mut messages);
         link.connection.take_finished(&mut finished);
         if messages.is_empty() && finished.is_empty() {
@@ -415,7 +417,9 @@ impl Shared {
             return true;
         }
         self.login.replace(LoginState::Renewing);
-        let (shared, dial, old) = (self.clone(), dial.clone(), link.connection.token_number());
+        let shared = self.clone();
+        let dial = dial.clone();
+        let old = link.connection.token_number();
         runtime::spawn_local(async move {
             // If the login fails, keep the old token. The server then refuses the retried calls again.
             let token = login.renew(&dial, old).await.unwrap_or_else(|_| login.token());

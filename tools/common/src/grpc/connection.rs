@@ -272,7 +272,9 @@ impl<T> Connection<T> {
 
     /// Sends as many pending request bytes as the server's flow-control windows admit.
     fn upload(&mut self) {
-        let (peer, window, output) = (&self.peer, &mut self.send_window, &mut self.output);
+        let peer = &self.peer;
+        let window = &mut self.send_window;
+        let output = &mut self.output;
         // Send pending request bytes. Drop those of calls that were reset or already have a response.
         self.uploads.retain_mut(|upload| {
             self.streams.contains_key(&upload.stream) && !upload.put(peer, window, output)

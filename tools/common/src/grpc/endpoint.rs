@@ -81,7 +81,8 @@ impl Endpoint {
     pub fn dial(&self, paths: &[&'static str], timeout: Duration) -> Result<Dial, EndpointError> {
         let head = RequestHead::new(&self.authority, paths)
             .ok_or_else(|| EndpointError::Authority(self.authority.clone()))?;
-        let (encryption, login) = (self.encryption.clone(), self.login.clone());
+        let encryption = self.encryption.clone();
+        let login = self.login.clone();
         let name = match self.server {
             ServerAddress::Tcp(_) => Some(self.authority.clone()),
             ServerAddress::Unix(_) => None,

@@ -36,7 +36,8 @@ impl RequestHead {
         if authority.len() > AUTHORITY_BYTES_MAX {
             return None;
         }
-        let (authority, token) = (authority.into(), Token::default());
+        let authority = authority.into();
+        let token = Token::default();
         let head = RequestHead { authority, paths: paths.into(), token };
         assert!(head.table_bytes() <= TABLE_BYTES_DEFAULT, "all fields stay in the peer's table");
         Some(head)
@@ -44,7 +45,8 @@ impl RequestHead {
 
     /// Request headers for the gRPC method `path` at the same authority, without an auth token.
     pub(super) fn for_path(&self, path: &'static str) -> RequestHead {
-        let (authority, token) = (self.authority.clone(), Token::default());
+        let authority = self.authority.clone();
+        let token = Token::default();
         RequestHead { authority, paths: vec![path], token }
     }
 
@@ -286,7 +288,8 @@ mod tests {
             if round == 2 {
                 encoder.table_size(100);
             }
-            let (watch, put) = (block(&mut encoder, 1), block(&mut encoder, 0));
+            let watch = block(&mut encoder, 1);
+            let put = block(&mut encoder, 0);
             assert_eq!(decode(&mut decoder, &watch), with_leader);
             assert_eq!(decode(&mut decoder, &put), expected(PUT));
         }
@@ -321,7 +324,8 @@ mod tests {
     fn table_is_emptied_once() {
         let mut encoder = encoder(&[PUT]);
         encoder.table_size(100);
-        let (first, second) = (block(&mut encoder, 0), block(&mut encoder, 0));
+        let first = block(&mut encoder, 0);
+        let second = block(&mut encoder, 0);
         assert_eq!(first, [&[TABLE_RESIZE_TO_0][..], &second].concat());
         assert_eq!(decode(&mut Decoder::new(0), &second), expected(PUT));
     }

@@ -162,7 +162,8 @@ async fn authenticate(
     user: &str,
     password: &Secret,
 ) -> Result<Option<Arc<Secret>>, UnaryError> {
-    let (name, password) = (user.to_owned(), password.reveal().to_owned());
+    let name = user.to_owned();
+    let password = password.reveal().to_owned();
     let request = AuthenticateRequest { name, password };
     let head = dial.head.for_path(AUTHENTICATE);
     let dial = Dial { login: None, head, ..dial.clone() };

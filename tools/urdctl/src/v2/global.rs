@@ -75,7 +75,8 @@ impl Global {
     fn discovery(&self) -> Option<Discovery> {
         let variable = || std::env::var("ETCDCTL_DISCOVERY_SRV").ok();
         let domain = self.discovery_srv.clone().or_else(variable)?;
-        let (name, is_insecure) = (String::new(), self.insecure_discovery);
+        let name = String::new();
+        let is_insecure = self.insecure_discovery;
         (!domain.is_empty()).then_some(Discovery { domain, name, is_insecure })
     }
 

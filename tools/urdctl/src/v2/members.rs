@@ -74,7 +74,8 @@ fn list(global: &Global) -> Result<(), Failure> {
     let members = client.members().map_err(plainly(""))?;
     let leader = leader(&client).map_err(plainly("Failed to get leader:  "))?;
     for member in members {
-        let (id, peers) = (&member.id, member.peer_urls.join(","));
+        let id = &member.id;
+        let peers = member.peer_urls.join(",");
         if member.name.is_empty() {
             print(format!("{id}[unstarted]: peerURLs={peers}\n"))?;
         } else {

@@ -75,7 +75,8 @@ fn judge(outcome: &Outcome, rate: u32) -> Result<(), Failure> {
     let is_slow = outcome.rate() / f64::from(rate) <= 0.9;
     let throughput = format!("{} writes/s", outcome.rate() as u64 + 1);
     verdict(is_slow, "FAIL: Throughput too low:", "PASS: Throughput is", throughput)?;
-    let (slowest, deviation) = (outcome.slowest(), outcome.standard_deviation());
+    let slowest = outcome.slowest();
+    let deviation = outcome.standard_deviation();
     let took = format!("{slowest:.6}s");
     verdict(slowest > 0.5, "Slowest request took too long:", "PASS: Slowest request took", took)?;
     verdict(deviation > 0.1, "Stddev too high:", "PASS: Stddev is", format!("{deviation:.6}s"))?;

@@ -154,7 +154,8 @@ impl Client {
         A: Message + Default + 'static,
     {
         self.check_size(request)?;
-        let (policy, effect) = (&self.0.policy, method.effect);
+        let policy = &self.0.policy;
+        let effect = method.effect;
         let called =
             self.0.call(policy.timeout(timeout), method.path, effect == Effect::Read, request);
         called.await.inspect(|_| policy.answered.set(true)).map_err(|failed| match failed {
@@ -214,7 +215,8 @@ impl Client {
     }
 
     fn check_size(&self, request: &impl Message) -> Result<(), Failure> {
-        let (length, most) = (request.encoded_len(), self.0.policy.request_bytes_max);
+        let length = request.encoded_len();
+        let most = self.0.policy.request_bytes_max;
         if length <= most {
             return Ok(());
         }

@@ -54,7 +54,8 @@ pub(crate) async fn run(global: &Global, args: DatascaleArgs) -> Result<(), Fail
     let Some(outcome) = outcome else {
         return Err(Failure::interrupted("interrupted; the keys of the check are deleted"));
     };
-    let (outcome, after) = (outcome?, after?);
+    let outcome = outcome?;
+    let after = after?;
     if !outcome.print_errors()? {
         return Err(Failure::silent(1));
     }

@@ -37,7 +37,9 @@ pub(crate) struct ElectArgs {
 
 pub(crate) async fn run(global: &Global, args: ElectArgs) -> Result<(), Failure> {
     let mut words = args.words.into_iter().map(bytes_of);
-    let (name, proposal, more) = (words.next(), words.next(), words.next());
+    let name = words.next();
+    let proposal = words.next();
+    let more = words.next();
     let (Some(name), None) = (name, more) else {
         return Err(Failure::bad_arguments(
             "elect takes one election name argument and an optional proposal argument",

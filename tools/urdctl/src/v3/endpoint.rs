@@ -125,7 +125,8 @@ async fn status(
     endpoints: Vec<String>,
     shows_history: bool,
 ) -> Result<(), Failure> {
-    let (mut statuses, mut has_failed) = (Vec::new(), false);
+    let mut statuses = Vec::new();
+    let mut has_failed = false;
     for endpoint in endpoints {
         match client.only(&endpoint)?.call(&STATUS, &pb::StatusRequest {}).await {
             Ok(status) => statuses.push(EndpointStatus::new(endpoint, status, shows_history)),
@@ -145,7 +146,8 @@ async fn hash(
     endpoints: Vec<String>,
     revision: i64,
 ) -> Result<(), Failure> {
-    let (mut hashes, mut failed) = (Vec::new(), None);
+    let mut hashes = Vec::new();
+    let mut failed = None;
     for endpoint in endpoints {
         match client.only(&endpoint)?.call(&HASH_KV, &pb::HashKvRequest { revision }).await {
             Ok(hash) => hashes.push(EndpointHash { endpoint, hash }),

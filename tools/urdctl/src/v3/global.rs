@@ -160,7 +160,8 @@ pub(crate) fn credentials(
     password: Option<&Secret>,
     question: &str,
 ) -> Result<Credentials, Failure> {
-    let (user, password) = (user.cloned().unwrap_or_default(), password.cloned());
+    let user = user.cloned().unwrap_or_default();
+    let password = password.cloned();
     let ask = || prompt::password(question);
     Ok(Credentials::of_user(&user, &password.unwrap_or_default(), ask)?.if_complete())
 }

@@ -53,9 +53,11 @@ pub(crate) async fn run(global: &Global, args: HistoryArgs) -> Result<(), Failur
         let text = format!("--from-revision={first} is after --to-revision={last}");
         return Err(Failure::bad_feature(text));
     }
-    let (span, client) = (Span::of_key(args.word, args.prefix)?, Rc::new(Client::new(global)?));
+    let span = Span::of_key(args.word, args.prefix)?;
+    let client = Rc::new(Client::new(global)?);
     let last = span.revision(&client).await?.min(args.to_revision.unwrap_or(i64::MAX));
-    let (mut first, mut may_skip) = (args.from_revision.unwrap_or(1), args.from_revision.is_none());
+    let mut first = args.from_revision.unwrap_or(1);
+    let mut may_skip = args.from_revision.is_none();
     let watch = |revision| Watching::new(Rc::clone(&client), span.watch(revision));
     let mut watching = watch(first);
     while first <= last {
@@ -63,7 +65,8 @@ pub(crate) async fn run(global: &Global, args: HistoryArgs) -> Result<(), Failur
         let compacted = response.compact_revision;
         if compacted > first && compacted <= last && may_skip {
             eprintln!("The changes before revision {compacted} are compacted.");
-            (first, watching) = (compacted, watch(compacted));
+            first = compacted;
+            watching = watch(compacted);
         } else if compacted != 0 {
             return Err(Failure::error(format!(
                 "revision {first} is compacted: the history begins at revision {compacted}. An archive has older changes: \

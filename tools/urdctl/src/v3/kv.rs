@@ -122,7 +122,9 @@ pub(crate) struct DelArgs {
 
 pub(crate) async fn get(global: &Global, args: GetArgs) -> Result<(), Failure> {
     let mut printer = global.printer()?;
-    let (count_only, value_only, stream) = (args.count_only, args.print_value_only, args.stream);
+    let count_only = args.count_only;
+    let value_only = args.print_value_only;
+    let stream = args.stream;
     let request = args.request()?;
     let client = Client::new(global)?;
     let response = if stream {
@@ -208,7 +210,8 @@ impl Span {
 
     /// A request that watches all keys of the span.
     pub(super) fn watch(&self, start_revision: i64) -> pb::WatchCreateRequest {
-        let (key, range_end) = (self.key.clone(), self.end.clone());
+        let key = self.key.clone();
+        let range_end = self.end.clone();
         pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() }
     }
 
@@ -222,7 +225,8 @@ impl Span {
 
 fn span(words: Vec<OsString>, prefix: bool, from_key: bool) -> Result<Span, Failure> {
     let mut words = words.into_iter().map(bytes_of);
-    let (key, end) = (words.next().unwrap_or_default(), words.next());
+    let key = words.next().unwrap_or_default();
+    let end = words.next();
     if end.is_some() && (prefix || from_key) {
         return Err(Failure::bad_arguments(
             "too many arguments, only accept one argument when `--prefix` or `--from-key` is set",

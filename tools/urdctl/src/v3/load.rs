@@ -53,8 +53,10 @@ impl Load {
         // A `JoinSet` aborts its tasks when it is dropped, so an interrupted `check` command stops all its clients.
         let mut tasks = JoinSet::new();
         for _ in 0..self.clients {
-            let (load, client) = (self.clone(), Client::new(global)?);
-            let (outcome, begun) = (Rc::clone(&outcome), Arc::clone(&begun));
+            let load = self.clone();
+            let client = Client::new(global)?;
+            let outcome = Rc::clone(&outcome);
+            let begun = Arc::clone(&begun);
             tasks.spawn_local(async move {
                 load.put_until_the_end(&client, begin, &begun, &outcome).await;
             });

@@ -91,7 +91,8 @@ pub(crate) async fn run(global: &Global, args: MakeMirrorArgs) -> Result<(), Fai
     }
     global.printer()?;
     let tls = destination_tls(&args)?;
-    let (user, password) = (args.dest_user.as_ref(), args.dest_password.as_ref());
+    let user = args.dest_user.as_ref();
+    let password = args.dest_password.as_ref();
     let identity = credentials(user, password, "Destination Password: ")?;
     let destination_prefix = if args.no_dest_prefix || !args.dest_prefix.is_empty() {
         args.dest_prefix
@@ -166,7 +167,8 @@ impl Mirror {
         let mut watching = Watching::new(Rc::clone(&self.source), request);
         loop {
             let response = watching.next_events().await?;
-            let (mut operations, mut last) = (Vec::new(), 0);
+            let mut operations = Vec::new();
+            let mut last = 0;
             for event in &response.events {
                 let kv = event.kv.clone().unwrap_or_default();
                 if (last != 0 && kv.mod_revision > last) || operations.len() == self.operations_max

@@ -101,7 +101,8 @@ async fn grant(global: &Global, words: Vec<OsString>, range: &RangeFlags) -> Res
             "role grant command requires role name, permission type, and key [endkey] as its argument",
         ));
     }
-    let (role, kind) = (name_at(&words, 0), name_at(&words, 1));
+    let role = name_at(&words, 0);
+    let kind = name_at(&words, 1);
     let perm_type = match &kind.to_lowercase()[..] {
         "read" => permission::Type::Read,
         "write" => permission::Type::Write,
@@ -125,7 +126,8 @@ async fn revoke(global: &Global, words: Vec<OsString>, range: &RangeFlags) -> Re
             "role revoke-permission command requires role name and key [endkey] as its argument",
         ));
     }
-    let (role, given) = (name_at(&words, 0), name_at(&words, 1));
+    let role = name_at(&words, 0);
+    let given = name_at(&words, 1);
     let (key, range_end) = span(words.into_iter().skip(1), range)?;
     let done = match &range_end[..] {
         b"" => format!("Permission of key {given} is revoked from role {role}\n"),
@@ -150,7 +152,8 @@ fn span(
     range: &RangeFlags,
 ) -> Result<(Bytes, Bytes), Failure> {
     let mut words = words.map(bytes_of);
-    let (key, end) = (words.next().unwrap_or_default(), words.next());
+    let key = words.next().unwrap_or_default();
+    let end = words.next();
     if range.prefix && range.from_key {
         return Err(Failure::bad_arguments("--from-key and --prefix flags are mutually exclusive"));
     }

@@ -70,7 +70,8 @@ async fn save(client: &Client, part: &Path, path: &Path) -> Result<String, Failu
     let mut file = Writer::create(part)?;
     let mut stream =
         client.stream(&SNAPSHOT, tokio_stream::once(pb::SnapshotRequest {}), false).await?;
-    let (mut progress, mut version) = (Progress::new(), String::new());
+    let mut progress = Progress::new();
+    let mut version = String::new();
     while let Some(chunk) =
         stream.message().await.map_err(|status| Failure::error(error_text(&status)))?
     {

@@ -36,8 +36,8 @@ pub(crate) fn compare(line: &[u8]) -> Result<pb::Compare, Failure> {
         ))
     };
     let at = line.iter().position(|byte| *byte == b'(').ok_or_else(malformed)?;
-    let (target, rest) =
-        (text.get(..at).unwrap_or_default(), line.get(at + 1..).unwrap_or_default());
+    let target = text.get(..at).unwrap_or_default();
+    let rest = line.get(at + 1..).unwrap_or_default();
     let (key, rest) = quoted(rest).ok_or_else(malformed)?;
     let rest = rest.strip_prefix(b")").ok_or_else(malformed)?.trim_ascii_start();
     let operator_ends = rest.iter().position(u8::is_ascii_whitespace).ok_or_else(malformed)?;

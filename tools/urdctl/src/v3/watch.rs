@@ -82,7 +82,8 @@ struct FromEnvironment {
 impl FromEnvironment {
     fn read() -> Result<FromEnvironment, Failure> {
         let read = |name| std::env::var_os(name).filter(|value| !value.is_empty());
-        let (key, end) = (read("ETCDCTL_WATCH_KEY"), read("ETCDCTL_WATCH_RANGE_END"));
+        let key = read("ETCDCTL_WATCH_KEY");
+        let end = read("ETCDCTL_WATCH_RANGE_END");
         match &end {
             Some(end) if key.is_none() => Err(Failure::bad_arguments(format!(
                 "ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={}",
@@ -124,7 +125,8 @@ fn request(words: Vec<OsString>, flags: &Flags) -> Result<pb::WatchCreateRequest
         return Err(Failure::bad_arguments(NUMBER));
     }
     let mut words = words.into_iter().map(bytes_of);
-    let (mut key, end) = (words.next().unwrap_or_default(), words.next());
+    let mut key = words.next().unwrap_or_default();
+    let end = words.next();
     if end.is_some() && flags.prefix {
         return Err(Failure::bad_arguments("`range_end` and `--prefix` are mutually exclusive"));
     }

@@ -254,7 +254,8 @@ impl<S: State> Work<'_, S> {
     }
 
     fn range(&self, request: &RangeRequest) -> RangeResponse {
-        let (key, end) = (&request.key, &request.range_end);
+        let key = &request.key;
+        let end = &request.range_end;
         let selected = if request.revision > 0 {
             self.state.select(key, end, request.revision).into_iter().cloned().collect()
         } else {

@@ -351,8 +351,9 @@ impl fmt::Display for ClientRequest {
                 write!(f, "delete {}", shown_range(&delete.key, &delete.range_end))
             }
             ClientRequest::Txn(txn) => {
-                let (compares, then, otherwise) =
-                    (txn.compare.len(), txn.success.len(), txn.failure.len());
+                let compares = txn.compare.len();
+                let then = txn.success.len();
+                let otherwise = txn.failure.len();
                 write!(f, "txn of {compares} compares, {then} or {otherwise} operations")?;
                 match txn.compare.first() {
                     Some(compare) => write!(f, ", on {}", shown(&compare.key)),

@@ -203,7 +203,8 @@ impl<'a> Check<'a> {
             // The server chooses the id if the request has none, and may grant a longer TTL.
             return Ok(());
         }
-        let (expected, given) = (plain(expected), plain(given.clone()));
+        let expected = plain(expected);
+        let given = plain(given.clone());
         if expected == given {
             return Ok(());
         }
@@ -219,7 +220,8 @@ impl<'a> Check<'a> {
     fn real_time(&self, claims: &Claims) -> Result<(), Violation> {
         for (revision, nth) in claims.iter().enumerate().filter_map(|(at, nth)| Some((at, (*nth)?)))
         {
-            let (operation, known) = (&self.operations[nth], self.known[revision]);
+            let operation = &self.operations[nth];
+            let known = self.known[revision];
             let ended = known.and_then(|known| self.operations[known].ended);
             if let (Some(known), Some(ended)) = (known, ended)
                 && ended < operation.begun

@@ -153,7 +153,8 @@ pub fn ordered(record: &WatchRecord) -> Result<(), Violation> {
 pub fn unique(record: &WatchRecord, truth: &Truth<'_>) -> Result<(), Violation> {
     let mut counts: BTreeMap<(i64, &[u8]), usize> = BTreeMap::new();
     for event in record.events() {
-        let (revision, key) = (revision_of(event), key_of(event));
+        let revision = revision_of(event);
+        let key = key_of(event);
         let count = counts.entry((revision, key)).or_default();
         *count += 1;
         let events = truth.timeline.events(revision).iter();
@@ -204,7 +205,8 @@ pub fn resumable(record: &WatchRecord, truth: &Truth<'_>) -> Result<(), Violatio
     match record.expected(truth.timeline, i64::MAX).next() {
         Some(expected) if same(expected, first) => Ok(()),
         Some(expected) => {
-            let (first, expected) = (named(first), named(expected));
+            let first = named(first);
+            let expected = named(expected);
             Err(record.accuse(format!("it begins with {first} and not with {expected}")))
         }
         None => Err(record.accuse(format!("{} never happened", named(first)))),

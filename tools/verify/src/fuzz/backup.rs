@@ -88,7 +88,8 @@ fn write(entries: usize) -> Set {
     let hash = view.hash_kv(0).expect("the newest revision").hash;
     let mut plan = Plan::new(view);
     while !plan.step(usize::MAX / 2) {}
-    let (mut export, mut bytes) = (plan.finish(), BytesMut::new());
+    let mut export = plan.finish();
+    let mut bytes = BytesMut::new();
     while export.next_bytes().is_some() {
         export.write_next(&mut bytes);
     }

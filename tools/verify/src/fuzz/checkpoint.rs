@@ -86,7 +86,8 @@ pub(super) fn check(engine: Engine, states: Option<&[(Index, u32)]>, outcome: &m
 
 /// Writes the tree of a store with so many entries.
 fn write(entries: usize) -> Set {
-    let (disk, mut store) = (MemoryDisk::new(BLOCK), Store::new());
+    let disk = MemoryDisk::new(BLOCK);
+    let mut store = Store::new();
     samples::fill(&mut store, entries);
     let states = vec![samples::digest(&Store::new().view()), samples::digest(&store.publish())];
     block_on(storage::downgrade(&disk, &store.view())).expect("a disk that works");

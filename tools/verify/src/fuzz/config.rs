@@ -70,7 +70,8 @@ impl Target for ConfigTarget {
             return mutate::bytes(input, other, random);
         }
         let lines = |bytes: &[u8]| bytes.split(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect();
-        let (mut changed, others): (Vec<Vec<u8>>, Vec<Vec<u8>>) = (lines(input), lines(other));
+        let mut changed: Vec<Vec<u8>> = lines(input);
+        let others: Vec<Vec<u8>> = lines(other);
         if random.bool() && !changed.is_empty() {
             let at = random.usize(..changed.len());
             let other = others.first().map_or(&[][..], |line| line);

@@ -34,7 +34,8 @@ pub fn target() -> FileTarget<Set> {
 }
 
 fn write(entries: usize, is_stream: bool) -> Set {
-    let (disk, mut store) = (MemoryDisk::new(512), Store::new());
+    let disk = MemoryDisk::new(512);
+    let mut store = Store::new();
     samples::fill(&mut store, entries);
     for command in samples::commands().into_iter().take(entries) {
         block_on(store.settle(&disk)).expect("a disk that works");
@@ -61,7 +62,8 @@ fn write(entries: usize, is_stream: bool) -> Set {
 }
 
 fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
-    let (mut files, mut outcome) = (set.files.clone(), Outcome::default());
+    let mut files = set.files.clone();
+    let mut outcome = Outcome::default();
     let head = if set.is_stream { CHUNK_HEAD_BYTES } else { 0 };
     // The beginning of a file, the footer of its body, and its end.
     edits.apply(&mut files, |file| {
@@ -109,7 +111,8 @@ fn fix_checksums(file: &mut [u8]) {
     // The other files must keep the fingerprints that the manifest lists.
     if body.starts_with(b"urd-tree") {
         let list = checksums.get(..4 * body.len().div_ceil(PAGE_BYTES)).unwrap_or_default();
-        let (fingerprint, end) = (crc32fast::hash(list), checksums.len() - 4);
+        let fingerprint = crc32fast::hash(list);
+        let end = checksums.len() - 4;
         checksums[end - 4..end].copy_from_slice(&fingerprint.to_le_bytes());
     }
 }

@@ -67,7 +67,8 @@ impl Target for Gateway {
         };
         let parts =
             |bytes: &[u8]| bytes.split(|byte| *byte == separator).map(<[u8]>::to_vec).collect();
-        let (mut changed, others): (Vec<Vec<u8>>, Vec<Vec<u8>>) = (parts(input), parts(other));
+        let mut changed: Vec<Vec<u8>> = parts(input);
+        let others: Vec<Vec<u8>> = parts(other);
         mutate::list(&mut changed, &others, random);
         *input = changed.join(&separator);
     }
@@ -99,12 +100,14 @@ fn serve(member: &Rc<Member>, path: &[u8], body: &[u8], outcome: &mut Outcome) {
     let body = Bytes::copy_from_slice(body);
     let is_stream = gateway::streams_requests(request.uri().path());
     *request.body_mut() = if is_stream {
-        let (first, second) = (body.slice(..body.len() / 2), body.slice(body.len() / 2..));
+        let first = body.slice(..body.len() / 2);
+        let second = body.slice(body.len() / 2..);
         Body::Pieces(Box::new(Sent(VecDeque::from([first, second]))))
     } else {
         Body::Whole(body)
     };
-    let (origins, client) = (Origins::default(), Rc::<Client>::default());
+    let origins = Origins::default();
+    let client = Rc::<Client>::default();
     let settings = Settings { origins: &origins, is_auth_enabled: false };
     let call = |call| v3::dispatch(member, call);
     let connection = gateway::Connection::unlimited(client, MESSAGE_BYTES_MAX);

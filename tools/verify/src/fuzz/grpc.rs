@@ -118,7 +118,8 @@ impl Target for Grpc {
         if random.u8(..8) == 0 {
             return mutate::bytes(input, other, random);
         }
-        let (mut calls, others) = (decode(input), decode(other));
+        let mut calls = decode(input);
+        let others = decode(other);
         if calls.is_empty() || random.u8(..4) == 0 {
             mutate::list(&mut calls, &others, random);
         } else {

@@ -133,7 +133,8 @@ fn overwrite_number(bytes: &mut [u8], random: &mut Rng) {
 fn add_to_number(bytes: &mut [u8], random: &mut Rng) {
     let at = random.usize(..bytes.len());
     let width = [1, 2, 4, 8][random.usize(..4)].min(bytes.len() - at);
-    let (field, little) = (&mut bytes[at..at + width], random.bool());
+    let field = &mut bytes[at..at + width];
+    let little = random.bool();
     let mut value = 0_u64;
     for nth in 0..width {
         let byte = if little { field[width - 1 - nth] } else { field[nth] };
@@ -167,7 +168,8 @@ pub fn list<T: Clone>(list: &mut Vec<T>, other: &[T], random: &mut Rng) {
             list.insert(any(random, list.len() + 1), one);
         }
         2 => {
-            let (one, two) = (any(random, list.len()), any(random, list.len()));
+            let one = any(random, list.len());
+            let two = any(random, list.len());
             list.swap(one, two);
         }
         3 if !other.is_empty() => {

@@ -178,7 +178,8 @@ impl Member {
     fn apply(&self, batch: Bytes) -> Vec<Outcome> {
         let batch = Batch::decode(batch).expect("a validated request can be decoded");
         let mut store = self.store.borrow_mut();
-        let (index, term) = (store.applied().next(), store.term());
+        let index = store.applied().next();
+        let term = store.term();
         let outcomes = store.apply(index, term, &batch);
         store.publish();
         while !store.run_compaction() {}

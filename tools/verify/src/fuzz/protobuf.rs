@@ -91,7 +91,8 @@ fn parse(mut bytes: &[u8]) -> Option<Vec<Field>> {
     let mut fields = Vec::new();
     while !bytes.is_empty() {
         let key = decode_varint(&mut bytes).ok()?;
-        let (tag, wire) = (key >> 3, key & 7);
+        let tag = key >> 3;
+        let wire = key & 7;
         if tag == 0 {
             return None;
         }

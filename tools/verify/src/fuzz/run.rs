@@ -283,7 +283,8 @@ struct Loop<'a> {
 /// The same seed and number of executions give the same result, except with coverage: the edges that hash maps reach are
 /// random.
 pub fn run(target: &dyn Target, seed: u64, bounds: Bounds, earlier: Vec<Vec<u8>>) -> Report {
-    let (begin, cpu_time_before) = (Instant::now(), thread_time());
+    let begin = Instant::now();
+    let cpu_time_before = thread_time();
     let mut state = Loop {
         target,
         seed,

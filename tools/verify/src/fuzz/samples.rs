@@ -55,7 +55,8 @@ fn range(key: &'static str, range_end: &'static str) -> RangeRequest {
 }
 
 fn delete(key: &'static str, range_end: &'static str) -> DeleteRangeRequest {
-    let (key, range_end) = (key.into(), range_end.into());
+    let key = key.into();
+    let range_end = range_end.into();
     DeleteRangeRequest { key, range_end, prev_kv: true }
 }
 

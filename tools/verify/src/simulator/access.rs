@@ -84,7 +84,8 @@ fn any_change(rng: &mut Rng) -> AuthRequest {
     let user = USERS[rng.usize(1..USERS.len())];
     let role = ROLES[rng.usize(..ROLES.len())].to_owned();
     let (key, range_end) = RANGES[rng.usize(..RANGES.len())];
-    let (key, range_end) = (key.into(), range_end.into());
+    let key = key.into();
+    let range_end = range_end.into();
     match rng.u32(0..20) {
         0..4 => add_user(user),
         4 => AuthRequest::UserDelete(AuthUserDeleteRequest { name: user.to_owned() }),
@@ -116,7 +117,8 @@ fn add_user(name: &str) -> AuthRequest {
 }
 
 fn grant_role(user: &str, role: &str) -> AuthRequest {
-    let (user, role) = (user.to_owned(), role.to_owned());
+    let user = user.to_owned();
+    let role = role.to_owned();
     AuthRequest::UserGrantRole(AuthUserGrantRoleRequest { user, role })
 }
 
@@ -163,7 +165,8 @@ impl Judge {
 
     /// Changes of users and roles; puts, deletions and reads that were refused.
     pub(super) fn counts(&self) -> [u64; 4] {
-        let (puts, deletions) = (self.forbidden.len() as u64, self.deletions.refused);
+        let puts = self.forbidden.len() as u64;
+        let deletions = self.deletions.refused;
         [self.model.revision - 1, puts, deletions, self.refused]
     }
 
@@ -206,13 +209,15 @@ impl Judge {
 
     /// A member has published a view.
     pub(super) fn published(&mut self, member: u64, view: &View) -> Result<(), String> {
-        let (index, found) = (view.applied(), Model::of(view.auth()));
+        let index = view.applied();
+        let found = Model::of(view.auth());
         self.deletions.published(index.0, view.revision().0);
         if index.0 >= self.next {
             // Entries were applied that the judge has not seen.
             (self.next..=index.0).for_each(|missed| self.deletions.miss(missed));
             self.models.push((self.next, None));
-            (self.model, self.next) = (found, index.0 + 1);
+            self.model = found;
+            self.next = index.0 + 1;
             self.entries = self.entries.split_off(&self.next);
             self.remember(index.0);
             return Ok(());

@@ -117,7 +117,8 @@ impl Clients {
 
     /// The operator deletes all keys.
     pub(super) fn delete_all(&mut self, now: Time) -> (CallId, Call) {
-        let (key, range_end) = (ALL.0.into(), ALL.1.into());
+        let key = ALL.0.into();
+        let range_end = ALL.1.into();
         let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
         self.operate(ClientRequest::DeleteRange(delete), now)
     }
@@ -140,7 +141,8 @@ impl Clients {
     }
 
     fn operate(&mut self, request: ClientRequest, now: Time) -> (CallId, Call) {
-        let (id, call) = (self.next, call_of(&request));
+        let id = self.next;
+        let call = call_of(&request);
         self.next += 1;
         let what = What::Operation(request);
         self.under_way.insert(id, UnderWay { client: OPERATOR, begun: now, what });
@@ -238,7 +240,8 @@ impl Clients {
 
     fn grant(&mut self, rng: &mut Rng) -> ClientRequest {
         // Some TTLs are longer than the interval of checkpoints.
-        let (id, ttl) = (self.next_lease, rng.i64(1..12));
+        let id = self.next_lease;
+        let ttl = rng.i64(1..12);
         self.next_lease += 1;
         let held = Held { ttl: ttl.unsigned_abs() * SECOND, ..Held::default() };
         self.leases.insert(id, held);

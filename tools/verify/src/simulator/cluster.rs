@@ -229,7 +229,8 @@ impl Cluster {
             self.at(until, Event::Pass { member: id, life });
             return Ok(());
         }
-        let (origin, now) = (self.origin, self.now);
+        let origin = self.origin;
+        let now = self.now;
         let mut rng = self.rng.fork();
         let Some(process) = self.process(id) else { return Ok(()) };
         let passed = process.pass(&mut rng);
@@ -312,7 +313,8 @@ impl Cluster {
             self.after(MILLISECOND, Event::Verdict { sent, to: id, is_taken });
         }
         for call in calls {
-            let (number, patience) = (call.number, self.settings.patience);
+            let number = call.number;
+            let patience = self.settings.patience;
             let arrivals = self.network.arrivals(&mut self.rng, id, call.to, self.now);
             if let Some(at) = arrivals.first() {
                 self.at(*at, Event::PeerCall { from: id, call });
@@ -320,7 +322,8 @@ impl Cluster {
             self.after(patience, Event::PeerReply { to: id, number, reply: None });
         }
         for reply in replies {
-            let (to, number) = (reply.to, reply.number);
+            let to = reply.to;
+            let number = reply.number;
             let arrivals = self.network.arrivals(&mut self.rng, id, to, self.now);
             if let Some(at) = arrivals.first() {
                 self.at(*at, Event::PeerReply { to, number, reply: Some(reply) });
@@ -366,14 +369,16 @@ impl Cluster {
         // twice.
         let times = if message.get_msg_type() == MessageType::MsgPropose { 1 } else { usize::MAX };
         for at in arrivals.into_iter().take(times) {
-            let (message, state) = (message.clone(), state.cloned());
+            let message = message.clone();
+            let state = state.cloned();
             self.at(at, Event::Message { message, program, state });
         }
     }
 
     /// A snapshot has a separate connection, so its sender notices if that breaks.
     fn send_snapshot(&mut self, message: Message, view: View) {
-        let (from, to) = (message.from, message.to);
+        let from = message.from;
+        let to = message.to;
         if self.network.is_cut(from, to, self.now) {
             let sent = Sent::by(&message);
             self.after(MILLISECOND, Event::Verdict { sent, to, is_taken: false });
@@ -397,7 +402,8 @@ impl Cluster {
         program: Program,
         state: Option<View>,
     ) -> Result<(), String> {
-        let (from, to) = (message.from, message.to);
+        let from = message.from;
+        let to = message.to;
         if let Some(until) = self.hangs_until(to) {
             self.at(until, Event::Message { message, program, state });
             return Ok(());
@@ -442,7 +448,8 @@ impl Cluster {
     }
 
     fn report_snapshot(&mut self, sent: Sent, to: u64, is_installed: bool) -> Result<(), String> {
-        let (to, index) = (MemberId(to), sent.index);
+        let to = MemberId(to);
+        let index = sent.index;
         let event = PeerEvent::SnapshotSent { to, index, is_installed };
         self.change(sent.from, |process| process.push_peer(event))
     }

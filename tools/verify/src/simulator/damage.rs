@@ -23,7 +23,9 @@ pub(super) struct Damage {
 
 impl Damage {
     pub(super) fn end(&mut self) {
-        (self.needs_repair, self.flip, self.repair) = (false, None, None);
+        self.needs_repair = false;
+        self.flip = None;
+        self.repair = None;
     }
 }
 

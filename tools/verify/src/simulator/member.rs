@@ -145,7 +145,8 @@ impl Member {
         self.jobs.clear();
         self.life += 1;
         self.wakes_at = None;
-        (self.paused_until, self.is_disk_bad) = (0, false);
+        self.paused_until = 0;
+        self.is_disk_bad = false;
         let loses_power = loss == Loss::Power || self.disk.crashed();
         let before = self.has_lied.then(|| self.disk.copy());
         self.disk = match loss {
@@ -158,7 +159,8 @@ impl Member {
         self.set_up_disk(settings, rng);
         self.disk.set_lying(self.has_lied || settings.canary == Some(Canary::AckBeforeDurable));
         if let Some(before) = before.filter(|_| loses_power) {
-            (self.has_lied, self.is_in_doubt) = (false, true);
+            self.has_lied = false;
+            self.is_in_doubt = true;
             self.disk.set_lying(false);
             self.judge_lies(&before, settings);
         }
@@ -210,7 +212,8 @@ impl Member {
                 let is_newest =
                     self.is_raised || settings.users || settings.faults.outage.is_some();
                 let program = choose(self.id, self.life, is_newest, settings.seed);
-                let (program, files) = ((program, now), self.disk.clone());
+                let program = (program, now);
+                let files = self.disk.clone();
                 let shared = (settings, &self.sites);
                 match Process::new(self.id, shared, (driver, entries), files, program, rng) {
                     Ok(process) => {
@@ -339,7 +342,8 @@ fn forget_vote(recovered: &mut Recovered) {
 
 /// [`Canary::SkipTailCheck`].
 async fn append_stale(log: &mut Log<MemoryDisk>, rng: &mut Rng) -> Result<(), String> {
-    let (first, last) = (log.first_index(), log.last_index());
+    let first = log.first_index();
+    let last = log.last_index();
     if first >= last || rng.bool() {
         return Ok(());
     }

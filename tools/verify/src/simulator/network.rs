@@ -14,7 +14,8 @@ use super::settings::{Links, Time};
 
 /// Passes a message through the frames and checks of the members' connections. With `bytewise` its bytes arrive one by one.
 pub(super) fn cross(message: &Message, bytewise: bool) -> Result<Message, String> {
-    let (from, to) = (MemberId(message.from), MemberId(message.to));
+    let from = MemberId(message.from);
+    let to = MemberId(message.to);
     let refused = |what: &dyn Display| format!("{message:?} is refused: {what}");
     let bytes = message.write_to_bytes().map_err(|error| refused(&error))?;
     if message.get_msg_type() == MessageType::MsgSnapshot {
@@ -63,7 +64,9 @@ impl Network {
     pub(super) fn heal(&mut self) {
         self.cut.clear();
         self.clogged.clear();
-        (self.links.lost, self.links.doubled, self.links.late) = (0, 0, 0);
+        self.links.lost = 0;
+        self.links.doubled = 0;
+        self.links.late = 0;
     }
 
     pub(super) fn cut(&mut self, from: u64, to: u64, until: Time) {

@@ -218,7 +218,8 @@ impl Process {
 
     /// An operator raises or disarms the alarm of a member.
     pub(super) fn set_alarm(&mut self, member_id: u64, action: AlarmAction) {
-        let (action, alarm) = (action.into(), AlarmType::Nospace.into());
+        let action = action.into();
+        let alarm = AlarmType::Nospace.into();
         let request = AlarmRequest { action, member_id, alarm };
         self.shards.enqueue(Owner::Nobody, &Command::Alarm(request));
     }
@@ -270,7 +271,8 @@ impl Process {
             self.member.tick()?;
         }
         let mut next = self.member.pass()?;
-        let (published, responses) = (self.world().published(), self.world().responses.take());
+        let published = self.world().published();
+        let responses = self.world().responses.take();
         self.view = published.view.clone();
         self.shards.receive(&published, responses, rng);
         let is_signalled = self.stops_since.is_some();
@@ -385,13 +387,15 @@ impl Process {
 
     /// A snapshot begins to arrive, which `message` announces.
     pub(super) fn receive(&mut self, message: Message, view: &View) {
-        let (from, sent) = (message.from, Sent::by(&message));
+        let from = message.from;
+        let sent = Sent::by(&message);
         let world = self.member.world();
         if world.receives.get().is_some() {
             return world.effects.borrow_mut().verdicts.push((sent, false));
         }
         world.receives.set(Some(sent));
-        let (disk, view) = (self.disk.clone(), view.clone());
+        let disk = self.disk.clone();
+        let view = view.clone();
         let chunk_bytes = if self.sites.acts(Site::SmallPieces) { PAGE_BYTES } else { usize::MAX };
         let has_files = self.member.settings().understands.has(Feature::FileSnapshots);
         let future = Box::pin(async move {

@@ -78,8 +78,9 @@ impl Repairing {
     pub(super) fn new(mailbox: Mailbox, log_options: urd_wal::Options, first: Index) -> Self {
         let mailbox = Rc::new(mailbox);
         let around = Rc::clone(&mailbox);
-        let (store, log, known_end) =
-            (around.disk.clone(), around.disk.clone(), around.known_end.get());
+        let store = around.disk.clone();
+        let log = around.disk.clone();
+        let known_end = around.known_end.get();
         let future = Box::pin(async move {
             let files = Files { store, log, log_options, known_end, first };
             let mut repair = Repair::begin(files).await.map_err(|it| it.to_string())?;
@@ -142,7 +143,8 @@ impl Surroundings for Mailbox {
             |state: &mut Exchange| state.transfer.take().filter(|it| it.message.from == peer.0);
         let mut transfer = self.await_some(PATIENCE, arrived).await.ok_or("it has not begun")?;
         let mut stream = Stream::of(&transfer.view);
-        let (disk, message) = (self.disk.clone(), transfer.message.clone());
+        let disk = self.disk.clone();
+        let message = transfer.message.clone();
         let received =
             snapshots::receive(disk, message, async || stream.next_chunk(), async || {}).await;
         transfer.is_taken = received.is_ok();

@@ -31,7 +31,8 @@ impl Scenario {
         settings.links = Links { lost: 0, doubled: 0, late: 0, ..settings.links };
         settings.faults = Faults { interval: 5 * settings.tick, ..Faults::default() };
         settings.members = 3;
-        (settings.space, settings.sites) = (Space::default(), sites::Odds::new());
+        settings.space = Space::default();
+        settings.sites = sites::Odds::new();
         settings.users = false;
         (self.shape)(&mut settings);
         settings
@@ -41,122 +42,169 @@ impl Scenario {
 pub const ALL: &[Scenario] = &[
     Scenario::new("13766-revisions-differ-after-a-crash-under-load", |settings| {
         busy(settings);
-        (settings.faults.kill, settings.faults.power) = (5, 5);
+        settings.faults.kill = 5;
+        settings.faults.power = 5;
         settings.checkpoint_entries = 10;
     }),
     Scenario::new("14370-one-member-loses-a-write-in-a-crash", |settings| {
         busy(settings);
         settings.members = 1;
-        (settings.faults.power, settings.faults.power_at) = (5, 5);
+        settings.faults.power = 5;
+        settings.faults.power_at = 5;
     }),
     Scenario::new("14685-a-crash-in-a-defragmentation", |settings| {
-        (settings.faults.defragment, settings.faults.power_at, settings.faults.kill) = (10, 5, 5);
+        settings.faults.defragment = 10;
+        settings.faults.power_at = 5;
+        settings.faults.kill = 5;
     }),
     Scenario::new("15220-progress-is-reported-ahead-of-events", |settings| {
         busy(settings);
         settings.watchers = 6;
     }),
     Scenario::new("15271-a-watch-goes-back-in-time-behind-a-partition", |settings| {
-        (settings.watchers, settings.window_entries) = (6, 1);
-        (settings.faults.isolate, settings.faults.split) = (10, 5);
+        settings.watchers = 6;
+        settings.window_entries = 1;
+        settings.faults.isolate = 10;
+        settings.faults.split = 5;
     }),
     Scenario::new("17247-a-transaction-is-reported-twice", |settings| {
         busy(settings);
-        (settings.watchers, settings.batch_max) = (6, 100);
+        settings.watchers = 6;
+        settings.batch_max = 100;
         settings.faults.transfer = 5;
     }),
     Scenario::new("17529-a-starved-watch-loses-events", |settings| {
         busy(settings);
-        (settings.watchers, settings.faults.pause) = (6, 10);
+        settings.watchers = 6;
+        settings.faults.pause = 10;
     }),
     Scenario::new("17780-revisions-go-back-after-a-crash-in-a-compaction", |settings| {
         settings.members = 1;
-        (settings.faults.kill, settings.faults.power_at) = (5, 5);
+        settings.faults.kill = 5;
+        settings.faults.power_at = 5;
         settings.checkpoint_entries = 5;
     }),
     Scenario::new("18089-a-watch-lacks-a-deletion-that-was-compacted", |settings| {
-        (settings.watchers, settings.keys) = (6, 2)
+        settings.watchers = 6;
+        settings.keys = 2;
     }),
     Scenario::new("18055-one-state-after-another", |settings| {
         settings.window_entries = 1;
-        (settings.faults.isolate, settings.faults.kill) = (10, 3);
+        settings.faults.isolate = 10;
+        settings.faults.kill = 3;
     }),
     Scenario::new("18667-a-transaction-reads-what-is-compacted", |settings| {
-        (settings.faults.pause, settings.faults.slow) = (5, 5)
+        settings.faults.pause = 5;
+        settings.faults.slow = 5;
     }),
     Scenario::new("19179-a-watch-from-the-compacted-revision-lacks-its-deletion", |settings| {
-        (settings.watchers, settings.keys) = (6, 2);
+        settings.watchers = 6;
+        settings.keys = 2;
         settings.faults.kill = 5;
     }),
     Scenario::new("20221-a-watch-of-the-future-at-a-member-that-lags", |settings| {
         settings.watchers = 6;
-        (settings.faults.cut, settings.faults.clog, settings.faults.kill) = (5, 5, 5);
+        settings.faults.cut = 5;
+        settings.faults.clog = 5;
+        settings.faults.kill = 5;
     }),
     Scenario::new("20221-progress-of-the-future-at-a-member-that-lags", |settings| {
         settings.watchers = 6;
-        (settings.faults.slow, settings.faults.pause) = (10, 5);
+        settings.faults.slow = 10;
+        settings.faults.pause = 5;
     }),
     Scenario::new("20271-a-state-arrives-in-a-defragmentation", |settings| {
         settings.window_entries = 1;
-        (settings.faults.defragment, settings.faults.isolate) = (20, 10);
+        settings.faults.defragment = 20;
+        settings.faults.isolate = 10;
     }),
     Scenario::new("20418-a-leader-that-was-paused-serves-stale-reads", |settings| {
         busy(settings);
-        (settings.faults.pause, settings.faults.transfer) = (10, 2);
-        (settings.links.late, settings.links.doubled) = (50, 50);
+        settings.faults.pause = 10;
+        settings.faults.transfer = 2;
+        settings.links.late = 50;
+        settings.links.doubled = 50;
     }),
     Scenario::new("all-have-just-taken-over-a-state", |settings| {
         busy(settings);
-        (settings.window_entries, settings.links.lost) = (1, 100);
-        (settings.faults.isolate, settings.faults.split, settings.faults.kill) = (10, 5, 5);
+        settings.window_entries = 1;
+        settings.links.lost = 100;
+        settings.faults.isolate = 10;
+        settings.faults.split = 5;
+        settings.faults.kill = 5;
     }),
     Scenario::new("changes-of-members-are-forgotten-in-a-blackout", |settings| {
-        (settings.faults.replace, settings.faults.blackout) = (10, 10);
-        (settings.faults.split, settings.checkpoint_entries) = (5, 300);
+        settings.faults.replace = 10;
+        settings.faults.blackout = 10;
+        settings.faults.split = 5;
+        settings.checkpoint_entries = 300;
     }),
     Scenario::new("the-leader-of-two-leaves-while-the-other-writes", |settings| {
         busy(settings);
-        (settings.members, settings.batch_max, settings.disk_delay) = (2, 1, 2_000);
-        (settings.faults.replace, settings.faults.transfer) = (10, 3);
+        settings.members = 2;
+        settings.batch_max = 1;
+        settings.disk_delay = 2_000;
+        settings.faults.replace = 10;
+        settings.faults.transfer = 3;
     }),
     Scenario::new("the-other-of-two-hangs-while-the-leader-is-removed", |settings| {
         busy(settings);
-        (settings.members, settings.faults.replace, settings.faults.pause) = (2, 10, 10);
-        (settings.faults.clog, settings.faults.isolate, settings.faults.kill) = (5, 5, 3);
+        settings.members = 2;
+        settings.faults.replace = 10;
+        settings.faults.pause = 10;
+        settings.faults.clog = 5;
+        settings.faults.isolate = 5;
+        settings.faults.kill = 3;
     }),
     Scenario::new("the-last-write-of-a-log-is-damaged", |settings| {
-        (settings.clients, settings.think) = (2, 40 * settings.tick);
-        (settings.faults.damage, settings.faults.kill) = (10, 3);
+        settings.clients = 2;
+        settings.think = 40 * settings.tick;
+        settings.faults.damage = 10;
+        settings.faults.kill = 3;
     }),
     Scenario::new("files-are-damaged", |settings| {
-        (settings.faults.damage, settings.faults.isolate, settings.faults.kill) = (10, 2, 2);
+        settings.faults.damage = 10;
+        settings.faults.isolate = 2;
+        settings.faults.kill = 2;
     }),
     Scenario::new("all-members-are-damaged", |settings| {
         busy(settings);
-        (settings.faults.damage_all, settings.faults.interval) = (1, settings.duration / 6);
+        settings.faults.damage_all = 1;
+        settings.faults.interval = settings.duration / 6;
     }),
     Scenario::new("a-disk-lies", |settings| {
         busy(settings);
-        (settings.faults.lie, settings.faults.power, settings.faults.blackout) = (10, 5, 3);
+        settings.faults.lie = 10;
+        settings.faults.power = 5;
+        settings.faults.blackout = 3;
     }),
     Scenario::new("a-disk-that-all-share-stalls", |settings| {
         // The default timeouts: 1 s for elections, 7 s for clients.
         settings.tick = 100 * MILLISECOND;
-        (settings.election_ticks, settings.patience) = (10, 70 * settings.tick);
-        (settings.faults.stall, settings.faults.interval) = (1, 20 * settings.tick);
-        (settings.links.lost_replies, settings.duration) = (0, 300 * settings.tick);
+        settings.election_ticks = 10;
+        settings.patience = 70 * settings.tick;
+        settings.faults.stall = 1;
+        settings.faults.interval = 20 * settings.tick;
+        settings.links.lost_replies = 0;
+        settings.duration = 300 * settings.tick;
         // With a small window followers get snapshots, and do not learn the outcome of requests that these contain.
         settings.window_entries = 1000;
     }),
     Scenario::new("the-leaders-disk-stalls", |settings| {
-        (settings.clients, settings.think) = (4, 10 * MILLISECOND);
-        (settings.tick, settings.election_ticks) = (10 * MILLISECOND, 10);
-        (settings.patience, settings.duration) = (70 * settings.tick, 300 * settings.tick);
-        (settings.faults.stall_leader, settings.faults.interval) = (1, 30 * settings.tick);
+        settings.clients = 4;
+        settings.think = 10 * MILLISECOND;
+        settings.tick = 10 * MILLISECOND;
+        settings.election_ticks = 10;
+        settings.patience = 70 * settings.tick;
+        settings.duration = 300 * settings.tick;
+        settings.faults.stall_leader = 1;
+        settings.faults.interval = 30 * settings.tick;
         // Writes and messages take less than a tick.
-        (settings.disk_delay, settings.disk_polls) = (200, 1);
+        settings.disk_delay = 200;
+        settings.disk_polls = 1;
         settings.segment_bytes = 1 << 20;
-        (settings.links.delay_min, settings.links.delay_max) = (100, 1000);
+        settings.links.delay_min = 100;
+        settings.links.delay_max = 1000;
         settings.window_entries = 1000;
     }),
     Scenario::new("the-leader-is-killed", |settings| outage(settings, Outage::Killed)),
@@ -167,30 +215,43 @@ pub const ALL: &[Scenario] = &[
     }),
     Scenario::new("the-space-is-used-up", |settings| {
         busy(settings);
-        (settings.faults.no_space, settings.faults.kill, settings.faults.transfer) = (10, 3, 3);
+        settings.faults.no_space = 10;
+        settings.faults.kill = 3;
+        settings.faults.transfer = 3;
     }),
     Scenario::new("the-quota-is-used-up", |settings| {
         settings.fill_up();
-        (settings.faults.kill, settings.faults.transfer, settings.faults.isolate) = (3, 3, 3);
+        settings.faults.kill = 3;
+        settings.faults.transfer = 3;
+        settings.faults.isolate = 3;
     }),
     Scenario::new("14571-users-and-roles-change", |settings| {
-        (settings.users, settings.watchers, settings.clients) = (true, 6, 6);
-        (settings.tick, settings.think) = (10 * MILLISECOND, 10 * MILLISECOND);
+        settings.users = true;
+        settings.watchers = 6;
+        settings.clients = 6;
+        settings.tick = 10 * MILLISECOND;
+        settings.think = 10 * MILLISECOND;
         settings.faults.interval = 20 * settings.tick;
-        (settings.faults.kill, settings.faults.isolate, settings.faults.transfer) = (3, 3, 3);
-        (settings.duration, settings.window_entries) = (300 * settings.tick, 1);
+        settings.faults.kill = 3;
+        settings.faults.isolate = 3;
+        settings.faults.transfer = 3;
+        settings.duration = 300 * settings.tick;
+        settings.window_entries = 1;
     }),
     Scenario::new("what-is-rare-happens-all-the-time", |settings| {
         busy(settings);
         settings.sites = sites::all();
-        (settings.watchers, settings.faults.kill, settings.faults.isolate) = (6, 5, 5);
+        settings.watchers = 6;
+        settings.faults.kill = 5;
+        settings.faults.isolate = 5;
         settings.faults.power = 5;
     }),
 ];
 
 /// Many clients with little time between two requests.
 fn busy(settings: &mut Settings) {
-    (settings.clients, settings.think) = (10, 2 * MILLISECOND);
+    settings.clients = 10;
+    settings.think = 2 * MILLISECOND;
 }
 
 /// Three or five members with the default timeouts, near each other and with fast disks.

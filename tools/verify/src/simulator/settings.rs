@@ -310,8 +310,10 @@ impl Settings {
             padding: 4000,
             v2_history: 10,
         };
-        (self.clients, self.think) = (20, 2 * MILLISECOND);
-        (self.disk_delay, self.disk_polls) = (50, 1);
+        self.clients = 20;
+        self.think = 2 * MILLISECOND;
+        self.disk_delay = 50;
+        self.disk_polls = 1;
     }
 
     /// More of the faults that reveal the planted bug.
@@ -323,23 +325,34 @@ impl Settings {
         match self.canary {
             Some(Canary::AckBeforeDurable) => {
                 self.members = self.members.min(3);
-                (faults.power, faults.blackout) = (10, 10);
+                faults.power = 10;
+                faults.blackout = 10;
             }
             Some(Canary::ReuseReadContext) => {
                 self.members = 3;
-                (faults.kill, faults.clog, faults.isolate) = (20, 10, 0);
+                faults.kill = 20;
+                faults.clog = 10;
+                faults.isolate = 0;
                 self.links.doubled = self.links.doubled.max(50);
                 self.links.late_max = 20 * self.tick;
             }
             Some(Canary::LoseVote) => {
-                (self.members, self.duration) = (3, 1000 * self.tick);
-                (faults.isolate, faults.split, faults.votes) = (20, 10, 90);
-                (faults.damage, faults.replace, faults.back_at_once) = (0, 0, true);
-                (self.pre_vote, self.election_ticks) = (false, 5);
-                (self.links.late, self.links.late_max) = (300, 4 * self.tick);
+                self.members = 3;
+                self.duration = 1000 * self.tick;
+                faults.isolate = 20;
+                faults.split = 10;
+                faults.votes = 90;
+                faults.damage = 0;
+                faults.replace = 0;
+                faults.back_at_once = true;
+                self.pre_vote = false;
+                self.election_ticks = 5;
+                self.links.late = 300;
+                self.links.late_max = 4 * self.tick;
             }
             Some(Canary::VoteTooEarly) => {
-                (self.members, self.duration) = (3, 1000 * self.tick);
+                self.members = 3;
+                self.duration = 1000 * self.tick;
                 *faults = Faults {
                     damage: 20,
                     isolate: 10,
@@ -360,7 +373,8 @@ impl Settings {
                 *faults = Faults { suspect: 20, isolate: 10, ..Faults::default() };
             }
             Some(Canary::ApplyTwice | Canary::SkipTailCheck) => {
-                (faults.kill, faults.power) = (20, 10);
+                faults.kill = 20;
+                faults.power = 10;
             }
             Some(Canary::StaleRead | Canary::RespondBeforePublish) => {
                 self.members = self.members.max(3);
@@ -435,7 +449,8 @@ impl Faults {
     /// New kinds are drawn last, so that the other settings of a seed stay the same.
     fn draw_later_kinds(&mut self, rng: &mut Rng) {
         let mut weight = || if rng.bool() { 0 } else { rng.u32(1..5) };
-        (self.lie, self.no_space) = (weight(), weight());
+        self.lie = weight();
+        self.no_space = weight();
     }
 }
 

@@ -79,7 +79,8 @@ pub(super) struct Shards {
 impl Shards {
     pub(super) fn new(member: u64, settings: &Rc<Settings>, count: usize, now: Instant) -> Self {
         let shards = (0..count).map(|_| Shard::default()).collect();
-        let (settings, results) = (Rc::clone(settings), Results::default());
+        let settings = Rc::clone(settings);
+        let results = Results::default();
         Self { member, settings, shards, results, has_name: false, now }
     }
 
@@ -197,7 +198,8 @@ impl Shards {
 
     /// Serves a range from the newest view, if the user may read it there.
     fn read(&mut self, published: &Published, call: CallId, user: &'static str, it: &RangeRequest) {
-        let (view, caller) = (&published.view, access::caller(&published.view, user));
+        let view = &published.view;
+        let caller = access::caller(&published.view, user);
         let permitted = match self.settings.canary {
             Some(Canary::ReadWithoutPermission) => Ok(()),
             _ => view.auth().check_range(caller.as_ref(), &it.key, &it.range_end),
@@ -232,7 +234,8 @@ impl Shards {
 
     /// Ends the requests that the member has not responded to in time.
     fn end_overdue(&mut self) {
-        let (now, timeout) = (self.now, Duration::from_micros(self.settings.patience));
+        let now = self.now;
+        let timeout = Duration::from_micros(self.settings.patience);
         for number in 0..self.shards.len() {
             let (writes, reads) = self.shards[number].batches.take_overdue(|at| now > at + timeout);
             writes.into_iter().for_each(|owner| self.failed(owner, Unavailable::TimedOut));

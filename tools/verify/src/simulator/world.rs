@@ -232,7 +232,8 @@ impl World for SimulatedWorld {
     }
 
     fn is_under_memory_pressure(&self, _: &View) -> bool {
-        let (now, (is_short, until)) = (self.now.get(), self.memory.get());
+        let now = self.now.get();
+        let (is_short, until) = self.memory.get();
         if now < until {
             return is_short;
         }

@@ -46,7 +46,9 @@ async fn keys_alone_have_no_lease_unless_they_are_sorted_by_value() {
         client.put(put).await.expect("put");
     }
     for case in 0..2 * 5 * 3 * 2 {
-        let (keys_only, sort_target, sort_order) = (case % 2 == 1, case / 2 % 5, case / 10 % 3);
+        let keys_only = case % 2 == 1;
+        let sort_target = case / 2 % 5;
+        let sort_order = case / 10 % 3;
         let limit = i64::from(case / 30);
         let request =
             pb::RangeRequest { keys_only, sort_target, sort_order, limit, ..prefix_request("k") };
@@ -172,7 +174,8 @@ async fn authentication_is_not_enabled() {
         .await;
     expect("enable", enable, Code::FailedPrecondition, "etcdserver: root user does not exist");
     let permission = |key: &'static str, range_end: &'static str| {
-        let (key, range_end) = (key.into(), range_end.into());
+        let key = key.into();
+        let range_end = range_end.into();
         Some(urd_proto::authpb::Permission { perm_type: 0, key, range_end })
     };
     let invalid = (Code::InvalidArgument, "etcdserver: invalid auth management");

@@ -65,8 +65,8 @@ impl Archive {
     /// Creates a data directory from the archive.
     fn restore(&self, moment: &str) -> Result<String, String> {
         std::fs::remove_dir_all(&self.data).ok();
-        let (archive, data) =
-            (flag("archive", self.directory.display()), flag("data-dir", self.data.display()));
+        let archive = flag("archive", self.directory.display());
+        let data = flag("data-dir", self.data.display());
         let arguments = ["restore", &archive, &data, moment];
         run(arguments.split_at(if moment.is_empty() { 3 } else { 4 }).0)
     }
@@ -112,7 +112,8 @@ async fn change(client: &mut Client, rng: &mut Rng, newest: i64) {
             client.lease_grant(request).await.ok();
         }
         1 => {
-            let (one, other) = (key(rng), key(rng));
+            let one = key(rng);
+            let other = key(rng);
             let request = pb::DeleteRangeRequest {
                 key: one.clone().min(other.clone()).into(),
                 range_end: one.max(other).into(),
@@ -160,7 +161,8 @@ async fn restore_random_revisions(launch: Launch, restores: usize) {
     let number = |name: &str, default: usize| {
         std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
     };
-    let (seed, restores) = (number("URD_SEED", 1), number("URD_RESTORES", restores));
+    let seed = number("URD_SEED", 1);
+    let restores = number("URD_RESTORES", restores);
     println!("seed {seed}, {restores} restores");
     let mut rng = Rng::with_seed(seed as u64);
     let directory = scratch_directory();
@@ -243,7 +245,8 @@ async fn a_time_is_restored_and_a_server_continues_from_there() {
 
 /// In the form of `date`.
 fn rfc_3339(milliseconds: u128) -> String {
-    let (seconds, rest) = (milliseconds / 1000, milliseconds % 1000);
+    let seconds = milliseconds / 1000;
+    let rest = milliseconds % 1000;
     let output = Command::new("date")
         .args(["-u", "-d", &format!("@{seconds}"), "+%Y-%m-%dT%H:%M:%S"])
         .output()
@@ -361,7 +364,8 @@ async fn the_log_has_compacted_changes_with_their_times() {
     }
     archive.wait_for(4);
     tokio::time::sleep(Duration::from_millis(5)).await;
-    let (key, range_end) = ("a/".into(), "a0".into());
+    let key = "a/".into();
+    let range_end = "a0".into();
     client.delete_range(pb::DeleteRangeRequest { key, range_end, prev_kv: false }).await.unwrap();
     client.compact(pb::CompactionRequest { revision: 5, physical: true }).await.expect("compact");
     client.put(put_request("a/1", b"")).await.expect("put");

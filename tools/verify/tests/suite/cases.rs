@@ -62,7 +62,8 @@ fn name(case: &Path) -> String {
 
 /// Runs a case as Rust's harness runs a test: in a thread with its name. The error is that name.
 fn run_as_test(case: &Path) -> Result<(), String> {
-    let (name, case) = (name(case), case.to_owned());
+    let name = name(case);
+    let case = case.to_owned();
     let thread = std::thread::Builder::new().name(name.clone()).spawn(move || run(&case));
     let outcome = thread.expect("start a thread").join();
     outcome.inspect_err(|_| report(&name, "FAILED")).map_err(|_| name)

@@ -174,7 +174,8 @@ async fn kill_again_and_again(launch: Launch, beside: Beside) {
     let mut writers: Vec<Writer> =
         (0..WRITERS).map(|number| Writer::new(format!("writer-{number}"))).collect();
     writers.push(Writer::new("sequential".to_owned()));
-    let (mut restart_max, mut puts) = (Duration::ZERO, 0);
+    let mut restart_max = Duration::ZERO;
+    let mut puts = 0;
     let mut revision_max = 0;
     let mut alarms_raised = 0;
     for round in 1..=kills {

@@ -82,7 +82,8 @@ fn blocks(page: &str) -> Result<Vec<Block<'_>>, String> {
             _ => {}
         }
         let Some(language) = line.trim_start().strip_prefix("```") else { continue };
-        (next.line, next.language) = (number + 2, language);
+        next.line = number + 2;
+        next.language = language;
         next.text =
             lines.by_ref().map(|(_, line)| line).take_while(|line| line.trim() != "```").collect();
         let is_data = ["text", "json", "ini"].contains(&language);
@@ -128,7 +129,8 @@ fn conversations(block: &Block<'_>) -> Vec<Conversation> {
 
 /// The script of a page, and what its commands are to print into the files that have their line as a name.
 fn script(blocks: &[Block<'_>]) -> (String, Vec<Conversation>) {
-    let (mut script, mut expected) = (PRELUDE.to_owned(), Vec::new());
+    let mut script = PRELUDE.to_owned();
+    let mut expected = Vec::new();
     for block in blocks {
         for commands in &block.before {
             writeln!(script, "at={}\n{commands}", block.line).expect("write to a string");

@@ -33,7 +33,8 @@ fn put(rng: &mut Rng, lease: i64) -> pb::PutRequest {
 }
 
 fn delete(rng: &mut Rng) -> pb::DeleteRangeRequest {
-    let (from, count) = (rng.usize(..KEYS), rng.usize(1..6));
+    let from = rng.usize(..KEYS);
+    let count = rng.usize(1..6);
     pb::DeleteRangeRequest {
         key: format!("key/{from:03}").into(),
         range_end: format!("key/{:03}", from + count).into(),
@@ -100,9 +101,12 @@ struct Load {
 impl Load {
     fn start(endpoint: &str, seed: u64) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
-        let (is_over, endpoint) = (Arc::clone(&stop), endpoint.to_owned());
+        let is_over = Arc::clone(&stop);
+        let endpoint = endpoint.to_owned();
         let task = tokio::spawn(async move {
-            let (mut rng, mut leases, mut done) = (Rng::with_seed(seed), Vec::new(), 0);
+            let mut rng = Rng::with_seed(seed);
+            let mut leases = Vec::new();
+            let mut done = 0;
             while !is_over.load(Ordering::Relaxed) {
                 let Ok(mut client) = Client::try_connect(&endpoint).await else {
                     sleep(Duration::from_millis(20)).await;
@@ -179,7 +183,8 @@ async fn leases(client: &mut Client) -> BTreeMap<i64, (i64, Vec<Vec<u8>>)> {
 async fn assert_same(etcd: &Server, urd: &Server) {
     let mut at_etcd = Client::connect(&etcd.endpoint()).await;
     let mut at_urd = Client::connect(&urd.endpoint()).await;
-    let (begun, expected) = (Instant::now(), hash(&mut at_etcd).await);
+    let begun = Instant::now();
+    let expected = hash(&mut at_etcd).await;
     loop {
         let found = hash(&mut at_urd).await;
         if found.is_ok() && found == expected {

@@ -326,7 +326,8 @@ async fn all_metrics_of_etcd_exist() {
         client.range(get_request("key")).await.expect("get");
         pages.push(Page::of(&server.endpoint()));
     }
-    let (expected, found) = (&pages[0], &pages[1]);
+    let expected = &pages[0];
+    let found = &pages[1];
     let mut missing = Vec::new();
     for (name, kind) in &expected.types {
         if LEFT_OUT.iter().any(|begin| name.starts_with(begin)) {
@@ -335,7 +336,8 @@ async fn all_metrics_of_etcd_exist() {
         let is_alike =
             found.types.get(name) == Some(kind) && found.labels(name) == expected.labels(name);
         if !is_alike {
-            let (kind, labels) = (found.types.get(name), found.labels(name));
+            let kind = found.types.get(name);
+            let labels = found.labels(name);
             missing.push(format!("{name}: {kind:?} {labels:?}, not {:?}", expected.labels(name)));
         }
     }
@@ -353,7 +355,8 @@ async fn a_put_alone_is_counted_at_once() {
     }
     let after = Page::of(&endpoint);
     for name in ["etcd_mvcc_put_total", "etcd_disk_wal_fsync_duration_seconds_count"] {
-        let (before, after) = (before.sum(name, &[]), after.sum(name, &[]));
+        let before = before.sum(name, &[]);
+        let after = after.sum(name, &[]);
         assert!(after >= before + 10.0, "{name}: {before}, and {after} ten puts later");
     }
 }
@@ -372,7 +375,8 @@ async fn each_put_spends_its_time_in_stages() {
         };
         let stages = ["queue", "log", "replicate", "apply", "answer"];
         let before = Page::of(&endpoint);
-        let (mut client, begun) = (cluster.client(&name).await, Instant::now());
+        let mut client = cluster.client(&name).await;
+        let begun = Instant::now();
         for number in 0..PUTS {
             client.put(put_request("stages", &[number])).await.expect("put");
         }
@@ -440,8 +444,10 @@ async fn etcds_alerts_and_dashboards_read_the_values_of_etcd() {
         });
         pages.push(page);
     }
-    let (etcd, subject) = (&pages[0], &pages[1]);
-    let (put, range) = (("grpc_method", "Put"), ("grpc_method", "Range"));
+    let etcd = &pages[0];
+    let subject = &pages[1];
+    let put = ("grpc_method", "Put");
+    let range = ("grpc_method", "Range");
     let equal: &[(&str, &[(&str, &str)])] = &[
         ("grpc_server_started_total", &[put]),
         ("grpc_server_started_total", &[range]),
@@ -464,7 +470,8 @@ async fn etcds_alerts_and_dashboards_read_the_values_of_etcd() {
         "etcd_network_client_grpc_received_bytes_total",
         "etcd_network_client_grpc_sent_bytes_total",
     ] {
-        let (own, etcds) = (subject.sum(name, &[]), etcd.sum(name, &[]));
+        let own = subject.sum(name, &[]);
+        let etcds = etcd.sum(name, &[]);
         assert!((0.9..=1.1).contains(&(own / etcds)), "{name}: {own}, but {etcds} of etcd");
     }
     for page in &pages {

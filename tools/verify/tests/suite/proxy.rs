@@ -34,7 +34,8 @@ struct Proxy {
 impl Proxy {
     /// `command` is `gateway` or `grpc-proxy`.
     fn start(command: &str, endpoints: &[String], flags: &[&str]) -> Proxy {
-        let (port, directory) = (ports::free(), scratch_directory());
+        let port = ports::free();
+        let directory = scratch_directory();
         let mut proxy = server::command(&Program::Subject.path(), &[]);
         proxy
             .args([command, "start", &format!("--listen-addr=127.0.0.1:{port}")])
@@ -77,7 +78,8 @@ impl Watch {
         let (requests, receiver) = mpsc::unbounded_channel();
         requests.send(create(start_revision)).expect("it is open");
         let responses = client.converse(WATCH, UnboundedReceiverStream::new(receiver)).await;
-        let (responses, first) = (responses.expect("a watch stream"), Default::default());
+        let responses = responses.expect("a watch stream");
+        let first = Default::default();
         let mut watch = Watch { requests, responses, first };
         watch.first = watch.next().await;
         assert!(watch.first.created);
@@ -103,7 +105,8 @@ impl Watch {
 }
 
 fn create(start_revision: i64) -> pb::WatchRequest {
-    let (key, range_end) = ("a".into(), "b".into());
+    let key = "a".into();
+    let range_end = "b".into();
     let create = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
     pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
@@ -111,13 +114,15 @@ fn create(start_revision: i64) -> pb::WatchRequest {
 #[test]
 fn etcdctl_prints_the_same_through_both_proxies() {
     // The gateway forwards bytes, so a part of the script is enough.
-    let (gateway, grpc_proxy) = ((Program::Etcd, 20), (Program::Subject, usize::MAX));
+    let gateway = (Program::Etcd, 20);
+    let grpc_proxy = (Program::Subject, usize::MAX);
     // With its default the proxy refuses a large request before a member does, with another text.
     let flags: [&[&str]; 2] = [&[], &["--max-send-bytes=4194304"]];
     for (command, (program, steps), flags) in
         [("gateway", gateway, flags[0]), ("grpc-proxy", grpc_proxy, flags[1])]
     {
-        let (expected, server) = (Server::start_fresh(Program::Etcd), Server::start_fresh(program));
+        let expected = Server::start_fresh(Program::Etcd);
+        let server = Server::start_fresh(program);
         let proxy = Proxy::start(command, &[server.endpoint()], flags);
         let script = include_str!("etcdctl/etcdctl.script");
         let places = [expected.endpoint(), proxy.endpoint()];
@@ -234,7 +239,8 @@ async fn clients_of_a_namespace_see_only_its_keys() {
 async fn add_users(client: &mut Client) {
     let path = "/etcdserverpb.Auth/UserAdd";
     for name in ["root", "app", "other"] {
-        let (name, password) = (name.to_owned(), "sesame".to_owned());
+        let name = name.to_owned();
+        let password = "sesame".to_owned();
         let request = pb::AuthUserAddRequest { name, password, ..Default::default() };
         let _: pb::AuthUserAddResponse = client.call(path, request).await.expect("add a user");
     }

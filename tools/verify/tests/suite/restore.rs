@@ -223,7 +223,8 @@ async fn incomplete_backups_are_refused() {
     let directory = scratch_directory();
     let (etcd, file, _) = backed_up(directory.path()).await;
     let whole = std::fs::read(&file).expect("read the backup");
-    let (broken, data) = (directory.path().join("broken.db"), directory.path().join("data"));
+    let broken = directory.path().join("broken.db");
+    let data = directory.path().join("data");
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 4;
     let mut other_hash = whole.clone();
@@ -253,8 +254,8 @@ async fn incomplete_backups_are_refused() {
 
     // Without a hash the same database is accepted only with a flag.
     std::fs::write(&broken, database).expect("write a file of ours");
-    let (broken, data_flag) =
-        (broken.to_str().expect("UTF-8"), format!("--data-dir={}", data.display()));
+    let broken = broken.to_str().expect("UTF-8");
+    let data_flag = format!("--data-dir={}", data.display());
     well(urdutl(&["snapshot", "restore", broken, &data_flag, "--skip-hash-check"]));
     // An existing directory is never overwritten.
     let output = urdutl(&["snapshot", "restore", file.to_str().expect("UTF-8"), &data_flag]);

@@ -25,7 +25,8 @@ fn torture(arguments: &[&OsStr]) -> String {
         .output()
         .expect("run torture");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
+    let stdout = text(&output.stdout);
+    let stderr = text(&output.stderr);
     println!("{stdout}\n{stderr}");
     assert!(output.status.success(), "torture ended with {}", output.status);
     assert!(stdout.contains("right: "), "it judged nothing");

@@ -96,7 +96,8 @@ async fn serve(stream: TcpStream, exports: Sender<ExportRequest>) {
         tokio::spawn(async move {
             let path = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
             assert_eq!(request.uri().path(), path);
-            let (mut body, mut message) = (request.into_body(), Vec::new());
+            let mut body = request.into_body();
+            let mut message = Vec::new();
             while let Some(part) = body.data().await {
                 let part = part.expect("the whole request");
                 body.flow_control().release_capacity(part.len()).expect("our own bytes");
@@ -172,7 +173,8 @@ async fn a_collector_gets_the_spans_of_sampled_calls() {
     drop(client);
     // The last spans are sent at the end.
     stop(server);
-    let (mut spans, mut services) = (Vec::new(), Vec::new());
+    let mut spans = Vec::new();
+    let mut services = Vec::new();
     while let Ok(export) = received.recv_timeout(Duration::from_millis(100)) {
         for resource in export.resources {
             let attributes = resource.resource.expect("a resource").attributes;

@@ -145,7 +145,8 @@ fn assert_as_filled(data: &Path, hash: &pb::HashKvResponse) {
 
     let status = json(&["status", "-w", "json"], data);
     let number = |path: &str| status.pointer(path).and_then(Value::as_i64).expect(path);
-    let (applied, last) = (number("/checkpoint/applied_index"), number("/log/last_index"));
+    let applied = number("/checkpoint/applied_index");
+    let last = number("/log/last_index");
     assert!(applied >= 40 && last >= applied && number("/log/first_index") <= applied + 1);
     assert!(last > i64::try_from(PUTS).expect("few"), "each put has an entry");
     assert!(number("/checkpoint/number") >= 1 && number("/checkpoint/files") >= 3);
@@ -246,7 +247,8 @@ async fn a_damaged_page_is_reported_and_ends_the_server() {
     assert!(urdutl(&["check"], data).stdout.starts_with("log: entries "));
     well(&["wal", "dump"], data);
 
-    let (client, peer) = (ports::free(), ports::free());
+    let client = ports::free();
+    let peer = ports::free();
     let ended = Launch::new(Program::Subject)
         .argument(format!("--data-dir={}", data.display()))
         .argument(format!("--listen-client-urls=http://127.0.0.1:{client}"))
@@ -311,7 +313,8 @@ async fn a_downgrade_is_refused_after_the_cluster_version_was_raised() {
             .then_some(())
     });
     server.kill();
-    let (data, before) = (server.data_directory(), files(server.data_directory()));
+    let data = server.data_directory();
+    let before = files(server.data_directory());
     complains(&["downgrade"], data, 2, &["which no earlier release understands"]);
     assert!(files(data) == before, "nothing was changed");
 }

@@ -106,7 +106,9 @@ fn request(union: RequestUnion) -> pb::WatchRequest {
 /// Removes the fields that may differ.
 fn canonical(mut response: pb::WatchResponse) -> pb::WatchResponse {
     if let Some(header) = &mut response.header {
-        (header.cluster_id, header.member_id, header.raft_term) = (0, 0, 0);
+        header.cluster_id = 0;
+        header.member_id = 0;
+        header.raft_term = 0;
         // etcd 3.4 has 0 here if a compaction ended the watch, later versions the current revision.
         if response.compact_revision != 0 {
             header.revision = 0;
@@ -291,7 +293,8 @@ async fn compare(seed: u64, actions: usize) {
     let begin = Instant::now();
     let mut equal_since = None;
     loop {
-        let (expected, found) = (etcd.watches.all(), urd.watches.all());
+        let expected = etcd.watches.all();
+        let found = urd.watches.all();
         if expected != found {
             equal_since = None;
         } else if equal_since.get_or_insert(begin.elapsed()).as_millis() + 500

@@ -23,7 +23,8 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
     stream: &mut dyn ReplyStream,
     share: &Share,
 ) -> Result<(), End> {
-    let (state, mut credit) = (node.state(), Credit::default());
+    let state = node.state();
+    let mut credit = Credit::default();
     while large.unmeasured.is_some() {
         let mut is_measured = false;
         while !is_measured && large.left <= limits::RESPONSE_BYTES_MAX {
@@ -32,7 +33,8 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
             (is_measured, large) = node.aside(move || (large.measure(), large)).await;
         }
         if large.left > limits::RESPONSE_BYTES_MAX {
-            let (max, revision) = (limits::RESPONSE_BYTES_MAX, large.revision);
+            let max = limits::RESPONSE_BYTES_MAX;
+            let revision = large.revision;
             let reason = format!(
                 "etcdserver: the events of revision {} have more than {max} bytes; watch with fragment",
                 revision.0

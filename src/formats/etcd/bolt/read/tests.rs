@@ -65,7 +65,8 @@ fn meta(page_bytes: usize, root: u64, pages: u64, transaction: u64) -> Vec<u8> {
 }
 
 fn leaf(flags: u32, elements: &[(&[u8], &[u8])]) -> Vec<u8> {
-    let (mut heads, mut data) = (Vec::new(), Vec::new());
+    let mut heads = Vec::new();
+    let mut data = Vec::new();
     for (index, (key, value)) in elements.iter().enumerate() {
         let position = (elements.len() - index) * ELEMENT_BYTES + data.len();
         let lengths = [position, key.len(), value.len()];
@@ -77,7 +78,8 @@ fn leaf(flags: u32, elements: &[(&[u8], &[u8])]) -> Vec<u8> {
 }
 
 fn branch(elements: &[(&[u8], u64)]) -> Vec<u8> {
-    let (mut heads, mut data) = (Vec::new(), Vec::new());
+    let mut heads = Vec::new();
+    let mut data = Vec::new();
     for (index, (key, page)) in elements.iter().enumerate() {
         let position = (elements.len() - index) * ELEMENT_BYTES + data.len();
         heads.extend(
@@ -109,7 +111,8 @@ fn example(page_bytes: usize) -> Vec<u8> {
         made.leaf(&[(b"d", b"4"), (b"e", b"5"), (b"f", b"6")]),
     ];
     let tree = made.branch(&[(b"a", pages[0]), (b"c", pages[1]), (b"d", pages[2])]);
-    let (tree, inline) = (bucket(tree), inline(&[(b"k", b"v")]));
+    let tree = bucket(tree);
+    let inline = inline(&[(b"k", b"v")]);
     let elements: [(&[u8], &[u8]); 2] = [(b"inline", &inline), (b"tree", &tree)];
     let root = made.page(KIND_LEAF, 2, &leaf(FLAG_BUCKET, &elements));
     made.finish(root)

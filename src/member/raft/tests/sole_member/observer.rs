@@ -45,7 +45,8 @@ fn observed(disk: &MemoryDisk, start: u64, needed: u64) -> (TestDriver, Seen, Rc
     if store.statistics().checkpoint == 0 {
         store.bootstrap(&[first()]);
     }
-    let (seen, needed) = (Seen::default(), Rc::new(Cell::new(needed)));
+    let seen = Seen::default();
+    let needed = Rc::new(Cell::new(needed));
     let observer = Box::new(Recorder { seen: Rc::clone(&seen), needed: Rc::clone(&needed) });
     let options = options_of(start);
     let mut driver =

@@ -144,7 +144,8 @@ fn start(disk: &MemoryDisk, snapshot: &Snapshot, old: &HashKv) -> (TestDriver, b
 fn entries_after(driver: &mut TestDriver, index: u64) -> Vec<Entry> {
     let log = driver.log();
     let last = log.last_index();
-    let (mut entries, from) = (Vec::new(), log.first_index().max(index + 1));
+    let mut entries = Vec::new();
+    let from = log.first_index().max(index + 1);
     replay::for_each_entry(&log.entries(), from, last, |entry| {
         entries.push(entry);
         Ok::<_, Fatal>(())
@@ -159,14 +160,18 @@ fn a_power_cut_leaves_the_old_store_or_the_new_one() {
     let before = receiver();
     // Before the last entry of the receiver's log, at that entry, and after it.
     for index in [20, LAST, 60] {
-        let (snapshot, done, whole) = (Snapshot::new(index), Cell::new(0), before.copy());
+        let snapshot = Snapshot::new(index);
+        let done = Cell::new(0);
+        let whole = before.copy();
         block_on(install(whole.clone(), &snapshot, &done));
         let operations = whole.operations();
         assert_eq!((start(&whole, &snapshot, &old).1, done.get()), (true, 3));
-        let (mut old_found, mut new_found) = (0, 0);
+        let mut old_found = 0;
+        let mut new_found = 0;
         for cut in 0..operations {
             for survival in [Survival::None, Survival::All, Survival::Sectors] {
-                let (disk, done) = (before.copy(), Cell::new(0));
+                let disk = before.copy();
+                let done = Cell::new(0);
                 disk.crash_at(cut);
                 let installed = install(disk.clone(), &snapshot, &done);
                 assert!(unless_crashed(&disk, installed).is_none());
@@ -209,7 +214,8 @@ fn expect_new(
 /// The vote in the hard state belongs to the earlier term.
 #[test]
 fn a_later_term_of_the_store_replaces_term_and_vote() {
-    let (disk, store) = (receiver(), store_of(new_history(1, 20)));
+    let disk = receiver();
+    let store = store_of(new_history(1, 20));
     let (log, _) = block_on(open_log(&disk, 2));
     let recorded = HardState { term: 4, vote: 3, commit: COMMON, ..HardState::default() };
     let hard_state = |state: &HardState| {
@@ -237,14 +243,16 @@ async fn receive(disk: &MemoryDisk, snapshot: &Snapshot) -> Incoming<MemoryDisk>
 fn announced(index: u64, term: u64, voters: &[u64]) -> Message {
     let mut announcement = Message::default();
     let metadata = announcement.mut_snapshot().mut_metadata();
-    (metadata.index, metadata.term) = (index, term);
+    metadata.index = index;
+    metadata.term = term;
     metadata.mut_conf_state().voters = voters.to_vec();
     announcement
 }
 
 #[test]
 fn a_received_snapshot_is_verified() {
-    let (snapshot, disk) = (Snapshot::new(60), MemoryDisk::new(BLOCK));
+    let snapshot = Snapshot::new(60);
+    let disk = MemoryDisk::new(BLOCK);
     let incoming = block_on(receive(&disk, &snapshot));
     let verify = |announcement| block_on(received_snapshot::verify(&incoming, &announcement));
     assert_eq!(verify(announced(60, NEW_TERM, &[1, 2, 3])), Ok(()));

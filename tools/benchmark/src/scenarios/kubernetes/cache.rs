@@ -126,7 +126,8 @@ impl Contents {
         match keys.into_iter().find(differs) {
             None => Ok(()),
             Some(key) => {
-                let (name, cached) = (String::from_utf8_lossy(key), self.entries.get(key));
+                let name = String::from_utf8_lossy(key);
+                let cached = self.entries.get(key);
                 Err(format!("{name} is {cached:?} in a cache, and {:?} in a list", listed.get(key)))
             }
         }

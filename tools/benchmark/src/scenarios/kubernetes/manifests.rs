@@ -93,7 +93,8 @@ struct Container {
 impl Container {
     fn new(random: &mut Random) -> Container {
         let name = format!("{}-{}", random.word(), random.word());
-        let (major, minor) = (random.below(9), random.below(30));
+        let major = random.below(9);
+        let minor = random.below(30);
         let image = format!("registry.{}.io/{name}:v{major}.{minor}", random.word());
         let count = random.below(12) + 5;
         let mut setting = |_| {
@@ -160,7 +161,8 @@ pub(super) fn object(seed: u64, number: u64, bytes_min: usize) -> Vec<u8> {
 }
 
 fn custom_resource(random: &mut Random, containers: u64) -> Vec<u8> {
-    let (name, uid) = (random.word(), random.uid());
+    let name = random.word();
+    let uid = random.uid();
     let containers: Vec<_> = (0..containers).map(|_| Container::new(random)).collect();
     let time = |random: &mut Random| format!("{}", random.time());
     let parts = containers.iter().map(|it| {
@@ -251,7 +253,9 @@ fn pod(random: &mut Random, containers: u64) -> Vec<u8> {
 }
 
 fn metadata(random: &mut Random, containers: &[Container]) -> Message {
-    let (app, hash, created) = (random.word(), random.hex(10), random.time());
+    let app = random.word();
+    let hash = random.hex(10);
+    let created = random.time();
     let owner = Message::default().text(1, "ReplicaSet").text(3, &format!("{app}-{hash}"));
     let owner = owner.text(4, &random.uid()).text(5, "apps/v1").number(6, 1).number(7, 1);
     let managed = |manager: &str, fields: &str| {

@@ -267,7 +267,8 @@ impl Part {
         while !self.plan.writes.all_written() {
             Timer::new(LOOK).await;
         }
-        let (channel, listing) = (self.site.channel(0), self.plan.listing());
+        let channel = self.site.channel(0);
+        let listing = self.plan.listing();
         let (listed, read) = self.plan.list_all(&self.site, &channel, listing).await?;
         // The revision that the watch caches must reach: the final list's, or without progress notifications the last write's.
         let newest = match self.plan.args.progress_interval.is_zero() {
@@ -289,7 +290,8 @@ impl Part {
     /// Starts the background tasks that update the watch caches and compact periodically. Each ends at its first error.
     fn accompany(&self, caches: &[Rc<Cache>]) -> Vec<runtime::Task<()>> {
         let follow = |cache: &Rc<Cache>| {
-            let (site, cache) = (self.site.clone(), cache.clone());
+            let site = self.site.clone();
+            let cache = cache.clone();
             runtime::spawn_local(async move {
                 site.failed(EVENT, cache.keep_updated().await);
             })
@@ -297,7 +299,8 @@ impl Part {
         let mut tasks: Vec<_> = caches.iter().map(follow).collect();
         let interval = self.plan.args.compaction_interval;
         if self.site.thread == 0 && !interval.is_zero() {
-            let (site, client) = (self.site.clone(), self.site.clients()[0].clone());
+            let site = self.site.clone();
+            let client = self.site.clients()[0].clone();
             tasks.push(runtime::spawn_local(async move {
                 let error = compactor::run(&site, &client, interval).await;
                 site.failed("compaction", error);
@@ -393,7 +396,8 @@ mod tests {
     #[test]
     fn transactions_equal_those_of_kubernetes() {
         let kubernetes = kubernetes("kubernetes").unwrap();
-        let (key, value) = (kubernetes.key(7), kubernetes.values.object(7, 42));
+        let key = kubernetes.key(7);
+        let value = kubernetes.values.object(7, 42);
         assert!(key.starts_with(b"/registry/benchmark/pods/"));
         let txn = optimistic(key.clone(), 42, put_op(put(key.clone(), value)));
         assert_eq!((txn.compare.len(), txn.success.len(), txn.failure.len()), (1, 1, 1));

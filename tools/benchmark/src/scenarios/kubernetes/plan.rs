@@ -212,10 +212,12 @@ impl Kubernetes {
                 Err(error) if error == INTERRUPTED => {}
                 // The list's revision was compacted meanwhile. Retry with all objects in one response, as Kubernetes' clients do.
                 Err(error) if Self::is_compacted(&error) => {
-                    (listing, request) = (Listing::Pages, self.list(Listing::Stream));
+                    listing = Listing::Pages;
+                    request = self.list(Listing::Stream);
                 }
                 Err(error) if !self.args.list_stream && error.starts_with(NO_RANGE_STREAM) => {
-                    (listing, request) = (Listing::Pages, self.list(Listing::Pages));
+                    listing = Listing::Pages;
+                    request = self.list(Listing::Pages);
                     continue;
                 }
                 Err(error) => return Err(error),

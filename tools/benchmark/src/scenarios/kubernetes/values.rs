@@ -82,7 +82,8 @@ mod tests {
     #[test]
     fn every_write_has_a_new_value_of_the_same_size() {
         let values = Values::new(1, None);
-        let (one, other) = (values.object(7, 5), values.object(7, 6));
+        let one = values.object(7, 5);
+        let other = values.object(7, 6);
         assert_eq!(one.len(), other.len());
         assert_ne!(one, other);
         let values = Values::new(1, Some(100));

@@ -313,7 +313,8 @@ fn informational_headers_are_ignored() {
 fn padding_priority_and_continuations_are_parsed() {
     let mut connection = open(&[]);
     connection.start(&message(b""), Keep::Message, 1);
-    let (first, last) = (&headers_ok()[..4], &headers_ok()[4..]);
+    let first = &headers_ok()[..4];
+    let last = &headers_ok()[4..];
     let begin = [&[3, 0, 0, 0, 0, 16][..], first, &[0, 0, 0]].concat();
     let padded = [&[2][..], &message(b"padded"), &[0, 0]].concat();
     let bytes = [

@@ -81,7 +81,8 @@ fn flattened(header: &Header) -> String {
 }
 
 pub(super) fn lease_grant(answer: &pb::LeaseGrantResponse) -> String {
-    let (header, error) = (flattened(&answer.header), string(&answer.error));
+    let header = flattened(&answer.header);
+    let error = string(&answer.error);
     format!("{{{header}\"ID\":{},\"TTL\":{},\"Error\":{error}}}\n", answer.id, answer.ttl)
 }
 

@@ -146,7 +146,8 @@ pub(super) fn role(name: &str, answer: &pb::AuthRoleGetResponse) -> Vec<u8> {
 }
 
 fn range_of(permission: &Permission) -> Vec<u8> {
-    let (key, end) = (&permission.key[..], &permission.range_end[..]);
+    let key = &permission.key[..];
+    let end = &permission.range_end[..];
     let mut range = match end {
         b"" => return key.to_vec(),
         b"\0" => [b"[", key, b", <open ended>"].concat(),

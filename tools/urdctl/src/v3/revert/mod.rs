@@ -69,7 +69,8 @@ pub(crate) async fn run(global: &Global, args: RevertArgs) -> Result<(), Failure
     if printer.format != Format::Simple {
         return Err(Failure::bad_feature("revert has only the output format simple"));
     }
-    let (span, client) = (Span::of_key(args.word, args.prefix)?, Client::new(global)?);
+    let span = Span::of_key(args.word, args.prefix)?;
+    let client = Client::new(global)?;
     let Plan { changes, ended } =
         plan::read(&client, &span, args.to_revision, args.without_ended_leases).await?;
     for change in &changes {
@@ -84,7 +85,8 @@ pub(crate) async fn run(global: &Global, args: RevertArgs) -> Result<(), Failure
     }
     let mut writer = Writer { client, printer, reverted: 0 };
     let written = writer.write(&changes).await;
-    let (reverted, all) = (writer.reverted, changes.len() + ended.len());
+    let reverted = writer.reverted;
+    let all = changes.len() + ended.len();
     report(format!("Reverted {reverted} of {all} keys to revision {}\n", args.to_revision))?;
     written.map_err(with_advice)?;
     if reverted < all { Err(Failure::silent(1)) } else { Ok(()) }

@@ -67,8 +67,10 @@ pub(super) async fn read(
         let text = format!("--to-revision={revision} is in the future: the newest is {newest}");
         return Err(Failure::error(text));
     }
-    let (mut before, mut now) = (Pages::new(span, revision), Pages::new(span, newest));
-    let (mut plan, mut leases) = (Plan::default(), Leases::default());
+    let mut before = Pages::new(span, revision);
+    let mut now = Pages::new(span, newest);
+    let mut plan = Plan::default();
+    let mut leases = Leases::default();
     loop {
         let order = match (before.peek(client).await?, now.peek(client).await?) {
             (None, None) => return Ok(plan),
@@ -98,7 +100,8 @@ pub(super) async fn read(
             old.lease = 0;
         }
         if !is_same(&old) {
-            let (key, value) = (copy(&old.key), copy(&old.value));
+            let key = copy(&old.key);
+            let value = copy(&old.value);
             let put = pb::PutRequest { key, value, lease: old.lease, ..Default::default() };
             plan.changes.push(Change { request: Request::RequestPut(put), seen });
         }

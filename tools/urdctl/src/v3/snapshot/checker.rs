@@ -43,7 +43,8 @@ impl Checker {
         }
         let found = self.hash.finish();
         if found.as_ref() != self.last {
-            let (found, expected) = (hex(found.as_ref()), hex(&self.last));
+            let found = hex(found.as_ref());
+            let expected = hex(&self.last);
             return Err(Failure::error(format!(
                 "the snapshot arrived damaged: its SHA-256 is {found}, the one at its end {expected}"
             )));

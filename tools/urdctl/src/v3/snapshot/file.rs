@@ -68,7 +68,8 @@ fn write(file: &Arc<File>, path: &Path, mut pieces: mpsc::Receiver<Bytes>) -> Re
         let file = Arc::clone(file);
         move || syncs.iter().try_for_each(|()| file.sync_data())
     });
-    let (mut checker, mut unsynced) = (Checker::default(), 0);
+    let mut checker = Checker::default();
+    let mut unsynced = 0;
     while let Some(piece) = pieces.blocking_recv() {
         checker.update(&piece);
         (&**file).write_all(&piece).map_err(|error| failed("write", path, &error))?;

@@ -57,7 +57,9 @@ fn line(done: u64, all: u64, took: Duration) -> String {
     let filled = (part * BAR_CHARACTERS as f64) as usize;
     let bar = format!("{}>", "=".repeat(filled.saturating_sub(1)));
     let rate = go::show_size((done as f64 / took.as_secs_f64().max(0.001)) as u64);
-    let (done, all, percent) = (go::show_size(done), go::show_size(all), part * 100.0);
+    let done = go::show_size(done);
+    let all = go::show_size(all);
+    let percent = part * 100.0;
     format!("[{bar:<BAR_CHARACTERS$}] {percent:3.0} %  {done} of {all}, {rate}/s   ")
 }
 

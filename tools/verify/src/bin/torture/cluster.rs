@@ -70,7 +70,8 @@ impl Cluster {
         Member::join(&mut members);
         let parsed = members.iter().map(|member| member.client.parse::<Endpoint>());
         let endpoints = parsed.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
-        let (filled, programs) = (vec![false; count], vec![urd; count]);
+        let filled = vec![false; count];
+        let programs = vec![urd; count];
         Ok(Cluster { members, endpoints, network, disks, filled, programs, arguments })
     }
 
@@ -194,7 +195,8 @@ impl Cluster {
         nth: usize,
         revision: i64,
     ) -> Result<HashKvResponse, UnaryError> {
-        let (endpoint, path) = (&self.endpoints[nth], "/etcdserverpb.Maintenance/HashKV");
+        let endpoint = &self.endpoints[nth];
+        let path = "/etcdserverpb.Maintenance/HashKV";
         call(endpoint, path, &HashKvRequest { revision }, CHANGE_TIMEOUT).await
     }
 

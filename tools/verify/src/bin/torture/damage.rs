@@ -26,7 +26,8 @@ pub(crate) async fn run(
     let mut slowest = Duration::ZERO;
     for round in 1..=rounds {
         let nth = rng.usize(..cluster.members.len());
-        let (data, is_killed) = (cluster.members[nth].data.clone(), rng.bool());
+        let data = cluster.members[nth].data.clone();
+        let is_killed = rng.bool();
         // A checkpoint may delete the chosen file first.
         let harmed = (0..10).find_map(|_| harm(&data, &mut rng).ok()).ok_or("no file to damage")?;
         let killed = if is_killed { ", and kill it" } else { "" };
@@ -89,7 +90,8 @@ fn harm(data: &Path, rng: &mut Rng) -> io::Result<String> {
         |path: &PathBuf| path.is_file() && !path.ends_with("LOCK") && !path.ends_with("scrubbed");
     let path =
         rng.choice(files.filter(is_data).collect::<Vec<_>>()).ok_or(io::ErrorKind::NotFound)?;
-    let (file, bytes) = (File::options().write(true).open(&path)?, fs::read(&path)?);
+    let file = File::options().write(true).open(&path)?;
+    let bytes = fs::read(&path)?;
     // Most of a segment of the log is empty.
     let used = bytes.iter().rposition(|byte| *byte != 0).ok_or(io::ErrorKind::NotFound)?;
     let at = (rng.usize(..=used)..).find(|at| bytes[*at] != 0).unwrap_or(used);

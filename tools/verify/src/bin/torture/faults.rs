@@ -226,7 +226,8 @@ impl<'a> Breaker<'a> {
 
     /// Starts a defragmentation and does not wait for its end.
     fn defragment(&self, nth: usize) {
-        let (endpoint, record) = (self.cluster.endpoints[nth].clone(), Arc::clone(&self.record));
+        let endpoint = self.cluster.endpoints[nth].clone();
+        let record = Arc::clone(&self.record);
         let task = async move {
             let path = "/etcdserverpb.Maintenance/Defragment";
             let done: Result<DefragmentResponse, _> =

@@ -106,7 +106,8 @@ impl Holder {
     async fn attach(&mut self, lease: i64) {
         self.keys += 1;
         let text = format!("{PREFIX}{}/{}", self.client, self.keys);
-        let (key, value) = (Bytes::from(text), Bytes::from(format!("of {lease:x}")));
+        let key = Bytes::from(text);
+        let value = Bytes::from(format!("of {lease:x}"));
         self.ask(ClientRequest::Put(PutRequest { key, value, lease, ..PutRequest::default() }))
             .await;
     }

@@ -35,7 +35,8 @@ pub(crate) fn start(
     record: &Arc<Record>,
     seed: u64,
 ) -> Result<std::thread::JoinHandle<()>, String> {
-    let (endpoints, record) = (endpoints.to_vec(), Arc::clone(record));
+    let endpoints = endpoints.to_vec();
+    let record = Arc::clone(record);
     let clients = async move || {
         let mut tasks = Vec::new();
         for nth in 0..CLIENTS {

@@ -90,7 +90,8 @@ impl Record {
         let operations = self.operations.lock().expect("no holder panics");
         let recent = operations.iter().rev().take_while(|it| it.ended >= Some(begin));
         let recent: Vec<&Operation> = recent.collect();
-        let (mut cost, mut clients) = (Cost::default(), BTreeMap::new());
+        let mut cost = Cost::default();
+        let mut clients = BTreeMap::new();
         for operation in recent.into_iter().rev() {
             let waits_since = clients.entry(operation.client).or_insert(None);
             let since = *waits_since.get_or_insert(operation.begun);

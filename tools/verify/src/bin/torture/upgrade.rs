@@ -61,7 +61,8 @@ async fn replace(
     total: &mut Total,
 ) -> Result<(), String> {
     let role = if cluster.leader().await == Some(nth) { "leader" } else { "follower" };
-    let (begun, term) = (record.now(), cluster.term().await);
+    let begun = record.now();
+    let term = cluster.term().await;
     cluster.stop(nth).await?;
     if release == OLDER && cluster.programs[nth] != program {
         downgrade(&cluster.programs[nth], &cluster.members[nth].data)?;
@@ -71,7 +72,8 @@ async fn replace(
     cluster.wait_until_healthy(SETTLE_TIMEOUT).await?;
     Timer::new(CALM).await;
     let cost = record.cost_since(begun);
-    let (failed, waited) = (cost.failed, cost.longest_wait.as_secs_f64() * 1e3);
+    let failed = cost.failed;
+    let waited = cost.longest_wait.as_secs_f64() * 1e3;
     let member = name(nth);
     record.fault(&format!(
         "{member}, a {role}, has {release} program: {failed} failed requests, the longest wait took {waited:.0} ms"

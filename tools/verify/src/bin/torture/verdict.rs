@@ -44,7 +44,8 @@ pub(crate) async fn settle(cluster: &mut Cluster, record: &Arc<Record>) -> Resul
 
 /// Without keepalives all leases expire, and their keys are deleted.
 async fn wait_for_leases(line: &mut Line, record: &Record) -> Result<(), String> {
-    let (key, range_end) = (leases::PREFIX.into(), leases::PREFIX_END.into());
+    let key = leases::PREFIX.into();
+    let range_end = leases::PREFIX_END.into();
     let range = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
@@ -160,7 +161,8 @@ fn write_out(file: &str, collected: &mut Collected, violation: &Violation) -> io
     writeln!(out, "\nOperations:")?;
     for (nth, operation) in collected.operations.iter_mut().enumerate() {
         shorten(operation);
-        let (request, answer) = (&operation.request, &operation.answer);
+        let request = &operation.request;
+        let answer = &operation.answer;
         writeln!(out, "{nth}: {operation}\n    {request:?}\n    {answer:?}")?;
     }
     writeln!(out, "\nEvents:")?;

@@ -94,7 +94,8 @@ impl Watcher {
             }
             let mut stream = self.plan.clone();
             if let Some(last) = self.last {
-                (stream.start_revision, stream.resumed_from) = (last + 1, Some(last));
+                stream.start_revision = last + 1;
+                stream.resumed_from = Some(last);
             }
             self.record_stream(&mut stream).await;
             self.record.watch(stream);
@@ -107,7 +108,8 @@ impl Watcher {
         let Some(stream) = self.line.open(WATCH) else { return };
         send(&stream, RequestUnion::CreateRequest(create_request(watch)));
         let until = Instant::now() + Duration::from_secs(self.rng.u64(STREAM_SECONDS));
-        let (mut last_message, mut last_request) = (Instant::now(), Instant::now());
+        let mut last_message = Instant::now();
+        let mut last_request = Instant::now();
         while Instant::now() < until && !self.record.watches_are_over() {
             let message = async { Some(stream.next().await) };
             let expired = async {

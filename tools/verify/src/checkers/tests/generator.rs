@@ -57,7 +57,8 @@ pub(super) fn history(rng: &mut Rng, taste: Taste) -> (Vec<Operation>, Timeline)
         let lost = rng.u32(..100) < taste.unanswered;
         if lost && rng.bool() {
             // The request is lost and never runs.
-            (operation.ended, operation.answer) = (None, Answer::Unknown);
+            operation.ended = None;
+            operation.answer = Answer::Unknown;
             continue;
         }
         match maker.model.run(&operation.request) {
@@ -70,7 +71,8 @@ pub(super) fn history(rng: &mut Rng, taste: Taste) -> (Vec<Operation>, Timeline)
             Err(refusal) => operation.answer = Answer::Refused(refusal.to_string()),
         }
         if lost {
-            (operation.ended, operation.answer) = (None, Answer::Unknown);
+            operation.ended = None;
+            operation.answer = Answer::Unknown;
         }
         if taste.all_kinds && rng.u32(..40) == 0 && maker.leases > 0 {
             let events = maker.model.expire(rng.i64(1..=maker.leases));

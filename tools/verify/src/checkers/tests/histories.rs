@@ -237,7 +237,8 @@ fn real_time_inversions_are_found() {
                 .position(|other| after(other) && put_key(other) == Some(key.clone()))
         });
         let Some((one, other)) = picked else { return false };
-        let (early, late) = (case.operations[one].clone(), case.operations[other].clone());
+        let early = case.operations[one].clone();
+        let late = case.operations[other].clone();
         for (nth, times) in [(one, late), (other, early)] {
             (case.operations[nth].begun, case.operations[nth].ended) = (times.begun, times.ended);
         }

@@ -12,7 +12,8 @@ use crate::checkers::history::{ClientRequest, Response, Timeline};
 use crate::checkers::model::Model;
 
 fn put(key: &str, value: &str) -> PutRequest {
-    let (key, value) = (Bytes::from(key.to_owned()), Bytes::from(value.to_owned()));
+    let key = Bytes::from(key.to_owned());
+    let value = Bytes::from(value.to_owned());
     PutRequest { key, value, ..PutRequest::default() }
 }
 
@@ -146,7 +147,8 @@ fn errors_are_those_of_etcd() {
 fn timelines_have_no_gaps() {
     let mut model = three();
     let event = |model: &mut Model| run(model, ClientRequest::Put(put("a", "x"))).events;
-    let (sixth, seventh) = (event(&mut model), event(&mut model));
+    let sixth = event(&mut model);
+    let seventh = event(&mut model);
     assert!(Timeline::new([(6, sixth.clone())]).is_err(), "it does not begin at 2");
     assert!(Timeline::new([(2, sixth.clone())]).is_err(), "the event is another revision's");
     assert!(Timeline::new([(2, Vec::new())]).is_err());

@@ -134,7 +134,8 @@ fn find_txn(record: &WatchRecord) -> (usize, usize) {
 #[test]
 fn disorder_is_found() {
     let swap = |record: &mut WatchRecord| {
-        let (one, other) = (find(record, 1), find(record, 1) + 1);
+        let one = find(record, 1);
+        let other = find(record, 1) + 1;
         let other = (other..).find(|nth| !record.responses[*nth].1.events.is_empty()).unwrap();
         record.responses.swap(one, other);
     };

@@ -167,7 +167,8 @@ impl Member {
         outcome: &mut Outcome,
     ) -> Result<(), Ended> {
         let metadata = message.get_snapshot().get_metadata();
-        let (index, term) = (Index(metadata.index), Term(metadata.term));
+        let index = Index(metadata.index);
+        let term = Term(metadata.term);
         let mut store = samples::first_store();
         if index <= store.applied() || term < store.term() {
             outcome.once("old-snapshot");

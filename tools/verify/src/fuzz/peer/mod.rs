@@ -67,7 +67,8 @@ impl Target for Peer {
         if random.u8(..16) == 0 {
             return mutate::bytes(input, other, random);
         }
-        let (mut pieces, others) = (decode(input), decode(other));
+        let mut pieces = decode(input);
+        let others = decode(other);
         match random.u8(..8) {
             _ if pieces.is_empty() => pieces = others,
             0 => mutate::list(&mut pieces, &others, random),
@@ -186,7 +187,8 @@ fn happening(random: &mut Rng) -> Piece {
 fn made_up(random: &mut Rng) -> Piece {
     let mut message = Message::default();
     message.set_msg_type(any_type(random));
-    (message.from, message.to) = (random.u64(2..4), OWN.0);
+    message.from = random.u64(2..4);
+    message.to = OWN.0;
     message.term = random.u64(1..6);
     message.index = random.u64(..12);
     message.log_term = random.u64(..4);
@@ -210,7 +212,8 @@ fn made_up(random: &mut Rng) -> Piece {
     let mut piece = Piece::message(&message);
     if message.get_msg_type() == MessageType::MsgSnapshot {
         let metadata = message.mut_snapshot().mut_metadata();
-        (metadata.index, metadata.term) = (random.u64(..20), random.u64(..5));
+        metadata.index = random.u64(..20);
+        metadata.term = random.u64(..5);
         metadata.mut_conf_state().voters = vec![1, 2, 3];
         piece = Piece::message(&message);
         piece.kind = if random.bool() { probe::SNAPSHOT } else { probe::MESSAGE };

@@ -72,7 +72,8 @@ impl Piece {
         }
         // Without valid members and indexes, the message would be rejected early.
         if random.u8(..10) > 0 {
-            (message.from, message.to) = (self.from, OWN.0);
+            message.from = self.from;
+            message.to = OWN.0;
             let first = message.index.wrapping_add(1);
             for (entry, nth) in message.mut_entries().iter_mut().zip(0..) {
                 if random.u8(..4) > 0 {

@@ -172,7 +172,8 @@ impl Service for Front {
 
 impl Connection {
     fn open(member: &Rc<Member>) -> Self {
-        let (client, methods) = (Client::default(), Rc::default());
+        let client = Client::default();
+        let methods = Rc::default();
         let front = Rc::new(Front { member: Rc::clone(member), methods: Rc::clone(&methods) });
         let served = http1_probe::serve(&client, front, BODY_BYTES_MAX);
         let has_ended = Rc::new(Cell::new(false));

@@ -25,10 +25,12 @@ impl RequestParts {
     /// Parses the first request in `bytes`. All bytes after its head are the body.
     pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
         let end = bytes.windows(HEAD_END.len()).position(|window| window == HEAD_END)?;
-        let (head, body) = (&bytes[..end], &bytes[end + HEAD_END.len()..]);
+        let head = &bytes[..end];
+        let body = &bytes[end + HEAD_END.len()..];
         let mut lines = head.split(|byte| *byte == b'\n').map(|line| line.trim_ascii_end());
         let mut words = lines.next()?.splitn(3, |byte| *byte == b' ');
-        let (method, target) = (words.next()?.to_vec(), words.next()?);
+        let method = words.next()?.to_vec();
+        let target = words.next()?;
         let version = words.next().unwrap_or_default().to_vec();
         let (path, query) = halves(target, b'?');
         let headers = lines.map(|line| halves(line, b':'));

@@ -57,7 +57,8 @@ impl Head {
             value
         };
         let method = if status == CONTINUE { None } else { method() };
-        let (length, coding) = (header("content-length"), header("transfer-encoding"));
+        let length = header("content-length");
+        let coding = header("transfer-encoding");
         let is_empty = status < 200 || [204, 304].contains(&status) || method == Some(Method::HEAD);
         let length = match (coding, length) {
             _ if is_empty => Length::Bytes(0),
@@ -68,7 +69,8 @@ impl Head {
             (None, Some(length)) => Length::Bytes(length.parse().expect("a length")),
             (None, None) => Length::Endless,
         };
-        let (content_type, index) = (header("content-type"), header("x-etcd-index"));
+        let content_type = header("content-type");
+        let index = header("x-etcd-index");
         Self { method, status, content_type, index, length }
     }
 }
@@ -156,7 +158,8 @@ impl Reader {
         let at = self.unread.windows(2).position(|window| window == LINE_END)?;
         let size = str::from_utf8(&self.unread[..at]).ok();
         let size = size.and_then(|size| usize::from_str_radix(size, 16).ok()).expect("a size");
-        let (begin, end) = (at + LINE_END.len(), at + LINE_END.len() + size);
+        let begin = at + LINE_END.len();
+        let end = at + LINE_END.len() + size;
         if self.unread.len() < end + LINE_END.len() {
             return None;
         }
@@ -194,7 +197,8 @@ mod tests {
                      HTTP/1.0 200 OK\r\n\r\n[2]";
         for size in [1, 7, wire.len()] {
             let mut methods = [Method::PUT, Method::HEAD, Method::GET, Method::GET].into_iter();
-            let (mut reader, mut said) = (Reader::default(), String::new());
+            let mut reader = Reader::default();
+            let mut said = String::new();
             for bytes in wire.chunks(size) {
                 for received in reader.read(bytes, || methods.next()) {
                     match received {

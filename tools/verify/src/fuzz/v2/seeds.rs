@@ -160,7 +160,8 @@ pub(super) fn all() -> Vec<Vec<u8>> {
         seeds.push(encode(state, &waits));
     }
     // Requests in pieces, and several requests together.
-    let (first, second) = (sent(&KEYS[0]), sent(&KEYS[1]));
+    let first = sent(&KEYS[0]);
+    let second = sent(&KEYS[1]);
     let wire = [&first[..], &second[..]].concat();
     let pieces = wire.chunks(wire.len() / 3).map(|bytes| Step { who: 0, bytes: bytes.to_vec() });
     seeds.push(encode(0, &pieces.collect::<Vec<_>>()));

@@ -84,7 +84,8 @@ impl Deletions {
             Command::DeleteRange(request) => ranges.push(request),
             Command::Txn(request) => add_ranges(request, &mut ranges),
             Command::LeaseRevoke(request) => {
-                let (caller, model) = (caller.cloned(), Box::new(model.clone()));
+                let caller = caller.cloned();
+                let model = Box::new(model.clone());
                 let cause = Cause::Revocation { lease: request.id, caller, model };
                 self.causes.push((index, cause));
             }
@@ -161,24 +162,28 @@ mod tests {
 
     /// Whether the deletion of a key with lease 7 is explained by a request that `ann` made in the same entry.
     fn is_explained(command: &Command, caller: Option<&str>, key: &'static str) -> bool {
-        let (model, mut deletions) = (model(), Deletions::default());
+        let model = model();
+        let mut deletions = Deletions::default();
         let caller = caller.map(|user| Caller { user: user.into(), revision: 1 });
         let is_allowed = model.allows(caller.as_ref(), command);
         deletions.published(4, 9);
         deletions.record_request(5, command, caller.as_ref(), (&model, is_allowed));
         deletions.published(5, 10);
         let kv = |lease| KeyValue { key: key.into(), lease, ..KeyValue::default() };
-        let (r#type, prev_kv) = (EventType::Delete.into(), Some(kv(7)));
+        let r#type = EventType::Delete.into();
+        let prev_kv = Some(kv(7));
         let event = Event { r#type, kv: Some(kv(0)), prev_kv };
         deletions.judge(&[(10, vec![event])]).is_ok()
     }
 
     #[test]
     fn only_allowed_requests_explain_a_deletion() {
-        let (key, range_end) = (Bytes::from("k1"), Bytes::from("k3"));
+        let key = Bytes::from("k1");
+        let range_end = Bytes::from("k3");
         let one = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
         let both = DeleteRangeRequest { key, range_end, prev_kv: false };
-        let (one, both) = (Command::DeleteRange(one), Command::DeleteRange(both));
+        let one = Command::DeleteRange(one);
+        let both = Command::DeleteRange(both);
         assert!(is_explained(&one, Some("ann"), "k1"));
         assert!(!is_explained(&one, Some("ann"), "k2"));
         assert!(!is_explained(&one, Some("bob"), "k1"));

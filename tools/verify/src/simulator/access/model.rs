@@ -22,7 +22,8 @@ pub(super) struct Model {
 
 impl Model {
     pub(super) fn new() -> Self {
-        let (users, roles) = (BTreeMap::new(), BTreeMap::new());
+        let users = BTreeMap::new();
+        let roles = BTreeMap::new();
         Self { is_enabled: false, revision: 1, users, roles }
     }
 
@@ -87,7 +88,8 @@ impl Model {
                 Some(())
             }
             AuthRequest::RoleGrantPermission(it) => {
-                let (permissions, granted) = (self.roles.get_mut(&it.name)?, it.perm.as_ref()?);
+                let permissions = self.roles.get_mut(&it.name)?;
+                let granted = it.perm.as_ref()?;
                 let range = (granted.key.clone(), granted.range_end.clone());
                 permissions.insert(range, granted.perm_type);
                 Some(())

@@ -56,7 +56,8 @@ impl Cluster {
         for member in self.members.values_mut() {
             member.disk.set_capacity(u64::MAX);
             member.paused_until = member.paused_until.min(now);
-            (member.slow, member.stalled_until) = ((1, 0), 0);
+            member.slow = (1, 0);
+            member.stalled_until = 0;
         }
     }
 
@@ -71,7 +72,8 @@ impl Cluster {
     fn recover(&mut self) -> Result<(), String> {
         let time = if self.settings.pre_vote { RECOVERY } else { RECOVERY_WITHOUT_PRE_VOTE };
         let end = self.now + time;
-        let (mut step, before) = (10 * self.settings.tick, self.happened);
+        let mut step = 10 * self.settings.tick;
+        let before = self.happened;
         while self.now < end {
             self.run_until(self.now + step)?;
             if self.is_well() {

@@ -127,7 +127,8 @@ impl Cluster {
 
     /// Stalls the leader's disk, unless another stall ended a short time ago.
     fn stall_leader(&mut self) -> bool {
-        let (now, tick) = (self.now, self.settings.tick);
+        let now = self.now;
+        let tick = self.settings.tick;
         if self.members.values().any(|member| member.stalled_until + 40 * tick > now) {
             return false;
         }
@@ -159,7 +160,8 @@ impl Cluster {
         let more = self.rng.u64(0..3);
         let Some(member) = self.members.get_mut(&id) else { return };
         member.is_disk_bad = true;
-        let (disk, life) = (&member.disk, member.life);
+        let disk = &member.disk;
+        let life = member.life;
         match fault {
             Fault::Full => {
                 disk.set_capacity(disk.names().iter().map(|it| disk.bytes(it).len() as u64).sum())

@@ -160,7 +160,8 @@ impl Cluster {
             && let Some(at) = self.network.arrivals(&mut self.rng, call.to, from, self.now).first()
         {
             let body = mailbox.state.borrow().pieces.get(wanted).unwrap_or_default();
-            let (to, number) = (from, call.number);
+            let to = from;
+            let number = call.number;
             let reply = Some(PeerReply { to, number, kind: call.kind, body });
             self.at(*at, Event::PeerReply { to, number, reply });
         }
@@ -182,7 +183,8 @@ impl Cluster {
 
     /// A snapshot arrives at a member under repair.
     pub(super) fn offer(&mut self, mailbox: &Mailbox, message: Message, view: View) {
-        let (from, to) = (message.from, message.to);
+        let from = message.from;
+        let to = message.to;
         let transfer =
             self.members.get(&to).map(|it| Transfer::new(message, view, &it.damage.verdicts));
         mailbox.state.borrow_mut().transfer =

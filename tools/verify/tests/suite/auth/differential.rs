@@ -217,7 +217,8 @@ impl Run {
     }
 
     async fn ask_both(&mut self, user: &'static str, operation: &Operation) -> Answer {
-        let (mut etcd, mut subject) = (self.etcd.client(user), self.subject.client(user));
+        let mut etcd = self.etcd.client(user);
+        let mut subject = self.subject.client(user);
         let begin = Instant::now();
         loop {
             let (expected, found) = tokio::join!(
@@ -260,7 +261,8 @@ impl Run {
     }
 
     async fn manage_both(&mut self, user: &'static str, request: Management) -> Text {
-        let (mut etcd, mut subject) = (self.etcd.client(user), self.subject.client(user));
+        let mut etcd = self.etcd.client(user);
+        let mut subject = self.subject.client(user);
         let (expected, found) =
             tokio::join!(request.clone().send(&mut etcd), request.clone().send(&mut subject));
         self.equal(user, &request, &expected, &found);
@@ -278,12 +280,14 @@ impl Run {
             return;
         }
         let request = pb::WatchCreateRequest { key, range_end, prev_kv, ..Default::default() };
-        let (etcd, subject) = (self.etcd.client(user), self.subject.client(user));
+        let etcd = self.etcd.client(user);
+        let subject = self.subject.client(user);
         let (etcd, subject) = tokio::join!(
             Watcher::create(&etcd, request.clone()),
             Watcher::create(&subject, request.clone())
         );
-        let (expected, found) = (etcd.seen(), subject.seen());
+        let expected = etcd.seen();
+        let found = subject.seen();
         self.equal(user, &request, &expected, &found);
         if expected.canceled.is_none() && expected.ended.is_none() {
             self.watches.push(Watched { user, request, etcd, subject });
@@ -297,7 +301,8 @@ impl Run {
         for watched in &self.watches {
             let begin = Instant::now();
             loop {
-                let (expected, found) = (watched.etcd.seen(), watched.subject.seen());
+                let expected = watched.etcd.seen();
+                let found = watched.subject.seen();
                 if expected == found {
                     break;
                 }

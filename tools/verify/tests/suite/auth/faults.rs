@@ -24,7 +24,8 @@ const SILENCE: Duration = Duration::from_millis(200);
 const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
 
 fn watch(key: &'static str, range_end: &'static str) -> pb::WatchCreateRequest {
-    let (key, range_end) = (key.into(), range_end.into());
+    let key = key.into();
+    let range_end = range_end.into();
     pb::WatchCreateRequest { key, range_end, prev_kv: true, ..Default::default() }
 }
 
@@ -80,20 +81,23 @@ async fn lose(root: &mut Client, loss: Loss) {
         "/etcdserverpb.Auth/UserDelete",
         "/etcdserverpb.Auth/UserChangePassword",
     ];
-    let (name, role) = ("reader".to_owned(), "read".to_owned());
+    let name = "reader".to_owned();
+    let role = "read".to_owned();
     match loss {
         Loss::RoleOfTheUser => {
             do_it(root, AUTH[0], pb::AuthUserRevokeRoleRequest { name, role }).await;
         }
         Loss::PermissionOfTheRole => {
-            let (key, range_end) = ("a/".into(), "a0".into());
+            let key = "a/".into();
+            let range_end = "a0".into();
             let request = pb::AuthRoleRevokePermissionRequest { role, key, range_end };
             do_it(root, AUTH[1], request).await;
         }
         Loss::Role => do_it(root, AUTH[2], pb::AuthRoleDeleteRequest { role }).await,
         Loss::User => do_it(root, AUTH[3], pb::AuthUserDeleteRequest { name }).await,
         Loss::Password => {
-            let (password, hashed_password) = ("other".to_owned(), String::new());
+            let password = "other".to_owned();
+            let hashed_password = String::new();
             let request = pb::AuthUserChangePasswordRequest { name, password, hashed_password };
             do_it(root, AUTH[4], request).await;
         }
@@ -116,7 +120,8 @@ async fn a_watch_ends_when_its_user_loses_the_permission() {
         Loss::Reading,
     ] {
         let Some((_server, mut root)) = fixture::start().await else { return };
-        let (reader, mut others) = (log_in(&root, "reader").await, root.clone());
+        let reader = log_in(&root, "reader").await;
+        let mut others = root.clone();
         let ranges = [("a/1", ""), ("a/", "a0"), ("a/1", "a/2")];
         let mut watchers = Vec::new();
         for (key, range_end) in ranges {
@@ -400,7 +405,8 @@ fn files(directory: &Path) -> Vec<(String, Vec<u8>)> {
 async fn a_user_without_a_password_cannot_log_in() {
     let Some((_server, mut root)) = fixture::start().await else { return };
     let options = Some(urd_proto::authpb::UserAddOptions { no_password: true });
-    let (password, name) = (String::new(), "locked".to_owned());
+    let password = String::new();
+    let name = "locked".to_owned();
     let request = pb::AuthUserAddRequest { name, password, options, ..Default::default() };
     do_it(&mut root, "/etcdserverpb.Auth/UserAdd", request).await;
     for password in ["", PASSWORD] {

@@ -118,7 +118,8 @@ pub(super) fn new_grant(
     key: &str,
     range_end: &str,
 ) -> pb::AuthRoleGrantPermissionRequest {
-    let (key, range_end) = (key.to_owned().into(), range_end.to_owned().into());
+    let key = key.to_owned().into();
+    let range_end = range_end.to_owned().into();
     let perm = Some(Permission { perm_type: perm_type.into(), key, range_end });
     pb::AuthRoleGrantPermissionRequest { name: role.to_owned(), perm }
 }

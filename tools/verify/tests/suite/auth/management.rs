@@ -75,7 +75,9 @@ impl Management {
 
 fn mask(header: &mut Option<pb::ResponseHeader>) {
     if let Some(header) = header {
-        (header.cluster_id, header.member_id, header.raft_term) = (0, 0, 0);
+        header.cluster_id = 0;
+        header.member_id = 0;
+        header.raft_term = 0;
     }
 }
 
@@ -104,7 +106,8 @@ const RANGES: [(&[u8], &[u8]); 16] = [
 
 pub(super) fn random(rng: &mut Rng) -> Management {
     let mut user = || USERS[rng.usize(..USERS.len())].to_owned();
-    let (name, user) = (user(), user());
+    let name = user();
+    let user = user();
     let role = match rng.u32(0..30) {
         0 => String::new(),
         // Few users get the role root, which allows everything.

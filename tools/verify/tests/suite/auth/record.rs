@@ -28,7 +28,8 @@ impl Record {
         for (heading, found) in &self.0 {
             let expected = recorded.get(heading).cloned().unwrap_or_default();
             if expected != *found {
-                let (expected, found) = (expected.join("\n    "), found.join("\n    "));
+                let expected = expected.join("\n    ");
+                let found = found.join("\n    ");
                 differences
                     .push(format!("{heading}\n  etcd:\n    {expected}\n  subject:\n    {found}"));
             }

@@ -25,7 +25,8 @@ pub(super) type Asked = (&'static str, Raw);
 
 pub(super) fn all() -> Vec<Row> {
     let rows = Method::ALL.iter().flat_map(|method| {
-        let (path, streaming) = (method.path(), method.streaming());
+        let path = method.path();
+        let streaming = method.streaming();
         of(*method).into_iter().map(move |(what, request)| Row { path, streaming, what, request })
     });
     rows.collect()
@@ -128,7 +129,8 @@ fn range(key: Bytes, range_end: Bytes) -> pb::RangeRequest {
 
 fn ranges() -> Vec<Asked> {
     let mut asked = in_ranges(|key, range_end| Raw::new(&range(key, range_end)));
-    let (own, other) = (get_request("a/1"), get_request("z"));
+    let own = get_request("a/1");
+    let other = get_request("z");
     asked.extend([
         (
             "a key of the role, serializable",
@@ -148,7 +150,8 @@ fn ranges() -> Vec<Asked> {
 }
 
 fn put_options() -> Vec<(&'static str, pb::PutRequest)> {
-    let (own, other) = (put_request("a/1", b"new"), put_request("z", b"new"));
+    let own = put_request("a/1", b"new");
+    let other = put_request("z", b"new");
     vec![
         ("a key of the role", own.clone()),
         ("a key of the role, with prev_kv", pb::PutRequest { prev_kv: true, ..own.clone() }),

@@ -43,7 +43,8 @@ fn locks() -> Vec<Asked> {
 /// Requests about an election. The leader's key has a wrong create revision.
 fn elections(request: impl Fn(Bytes, LeaderKey) -> Raw) -> Vec<Asked> {
     let of = |(what, name, key): (_, &'static str, &'static str)| {
-        let (name, key) = (Bytes::from(name), key.into());
+        let name = Bytes::from(name);
+        let key = key.into();
         let leader = LeaderKey { name: name.clone(), key, rev: 1, lease: 7 };
         (what, request(name, leader))
     };

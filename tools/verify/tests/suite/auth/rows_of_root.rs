@@ -42,7 +42,8 @@ pub(super) fn member_list() -> Vec<Asked> {
 
 pub(super) fn alarm() -> Vec<Asked> {
     let request = |action: AlarmAction| {
-        let (action, alarm) = (action.into(), pb::AlarmType::Corrupt.into());
+        let action = action.into();
+        let alarm = pb::AlarmType::Corrupt.into();
         Raw::new(&pb::AlarmRequest { action, alarm, member_id: STRANGER })
     };
     vec![("get", request(AlarmAction::Get)), ("deactivate", request(AlarmAction::Deactivate))]
@@ -197,7 +198,8 @@ pub(super) fn role_grant_permission() -> Vec<Asked> {
 
 pub(super) fn role_revoke_permission() -> Vec<Asked> {
     let revoke = |role: &str, key: &'static str| {
-        let (role, range_end) = (role.to_owned(), "".into());
+        let role = role.to_owned();
+        let range_end = "".into();
         Raw::new(&pb::AuthRoleRevokePermissionRequest { role, key: key.into(), range_end })
     };
     vec![

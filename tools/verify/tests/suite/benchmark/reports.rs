@@ -45,7 +45,8 @@ fn failed_runs_have_a_page_and_wrong_files_none() {
 
     let other = server.directory().join("other.html");
     fs::write(&other, "<html>").expect("write a file of ours");
-    let (page, other) = (page.display(), other.display());
+    let page = page.display();
+    let other = other.display();
     for (line, complaint) in [
         ("--report=/no/such/page.html".to_owned(), "cannot write /no/such/page.html"),
         ("--report-compare=x".to_owned(), "needs --report"),

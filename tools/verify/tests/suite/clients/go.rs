@@ -25,7 +25,8 @@ async fn reads_a_range_of_30_mib() {
     let mut client = Client::connect(&server.endpoint()).await;
     let mut expected = Vec::new();
     for number in 0..30_u8 {
-        let (key, value) = (format!("large/{number:02}"), vec![b'a' + number % 26; MIB]);
+        let key = format!("large/{number:02}");
+        let value = vec![b'a' + number % 26; MIB];
         client.put(put_request(&key, &value)).await.expect("put 1 MiB");
         expected.extend_from_slice(&value);
         expected.push(b'\n');

@@ -87,12 +87,15 @@ impl Load {
     }
 
     fn writer(&self, nth: usize) -> impl Future<Output = ()> + use<> {
-        let (endpoints, keys) = (Arc::clone(&self.endpoints), Arc::clone(&self.keys));
-        let (stopped, failures) = (Arc::clone(&self.stopped), Arc::clone(&self.failures));
+        let endpoints = Arc::clone(&self.endpoints);
+        let keys = Arc::clone(&self.keys);
+        let stopped = Arc::clone(&self.stopped);
+        let failures = Arc::clone(&self.failures);
         let pace = Arc::clone(&self.pace);
         async move {
             let mut connection = Connection::new(endpoints, nth);
-            let (mut number, mut exists) = (0, false);
+            let mut number = 0;
+            let mut exists = false;
             while !stopped.load(SeqCst) {
                 let Some(client) = connection.client().await else { continue };
                 number += 1;
@@ -119,9 +122,12 @@ impl Load {
     }
 
     fn reader(&self, nth: usize) -> impl Future<Output = ()> + use<> {
-        let (endpoints, keys) = (Arc::clone(&self.endpoints), Arc::clone(&self.keys));
-        let (stopped, faults) = (Arc::clone(&self.stopped), Arc::clone(&self.faults));
-        let (reads, failures) = (Arc::clone(&self.reads), Arc::clone(&self.failures));
+        let endpoints = Arc::clone(&self.endpoints);
+        let keys = Arc::clone(&self.keys);
+        let stopped = Arc::clone(&self.stopped);
+        let faults = Arc::clone(&self.faults);
+        let reads = Arc::clone(&self.reads);
+        let failures = Arc::clone(&self.failures);
         let pace = Arc::clone(&self.pace);
         async move {
             let mut connection = Connection::new(endpoints, nth + 1);

@@ -29,7 +29,8 @@ async fn a_member_of_another_cluster_is_refused_and_both_members_log_it() {
     std::fs::remove_dir_all(cluster.data(&follower)).expect("remove a directory of ours");
     cluster.launch_with(&follower, &["--initial-cluster-token=another"]);
     wait_for("both to refuse", SETTLE_TIMEOUT, || {
-        let (one, other) = (cluster.log(&leader), cluster.log(&follower));
+        let one = cluster.log(&leader);
+        let other = cluster.log(&follower);
         let has_refusal = |log: &str| {
             log.contains("refused a connection: this is a member of cluster")
                 || log.contains("refuses connections of this one")

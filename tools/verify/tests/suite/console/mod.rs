@@ -55,7 +55,8 @@ fn enable_authentication(endpoint: &str) {
     }
     call("auth/role/add", json!({"name": "root"}));
     call("auth/role/add", json!({"name": "app"}));
-    let (key, end) = (BASE64.encode("/app/"), BASE64.encode("/app0"));
+    let key = BASE64.encode("/app/");
+    let end = BASE64.encode("/app0");
     let permission = json!({"permType": "READ", "key": key, "range_end": end});
     call("auth/role/grant", json!({"name": "app", "perm": permission}));
     call("auth/user/grant", json!({"user": "root", "role": "root"}));

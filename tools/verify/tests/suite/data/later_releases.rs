@@ -136,7 +136,9 @@ async fn transcript(server: &mut Server, lines: &mut String) -> fmt::Result {
     server.restart();
     let mut root = log_in(server, "root", "secret").await;
     let pair = root.range(get_request("/small/7")).await.expect("get").kvs.remove(0);
-    let (created, changed, version) = (pair.create_revision, pair.mod_revision, pair.version);
+    let created = pair.create_revision;
+    let changed = pair.mod_revision;
+    let version = pair.version;
     let value = super::brief(&pair.value);
     writeln!(lines, "after a put and a restart: {value}, {created} to {changed}, version {version}")
 }
@@ -156,12 +158,15 @@ async fn events(root: &mut Client, newest: i64, lines: &mut String) -> fmt::Resu
     let requests = tokio_stream::once(request).chain(tokio_stream::pending());
     let mut watch: tonic::Streaming<pb::WatchResponse> =
         root.converse("/etcdserverpb.Watch/Watch", requests).await.expect("a watch");
-    let (mut count, mut crc, mut revision) = (0, crc32fast::Hasher::new(), 0);
+    let mut count = 0;
+    let mut crc = crc32fast::Hasher::new();
+    let mut revision = 0;
     while revision < newest {
         let response = tokio::time::timeout(STOP_TIMEOUT, watch.message()).await.expect("in time");
         for event in response.expect("no error").expect("a response").events {
             crc.update(&event.encode_to_vec());
-            (count, revision) = (count + 1, event.kv.expect("a key").mod_revision);
+            count += 1;
+            revision = event.kv.expect("a key").mod_revision;
         }
     }
     writeln!(lines, "{count} events since {start_revision}, crc32 {:08x}", crc.finalize())

@@ -108,7 +108,8 @@ fn assert_eq_lines(expected: &str, found: &str) {
         let missing = lines.lines().filter(|line| !others.contains(line));
         missing.map(|line| format!("{sign} {line}\n")).collect()
     };
-    let (lost, new) = (without(expected, found, '-'), without(found, expected, '+'));
+    let lost = without(expected, found, '-');
+    let new = without(found, expected, '+');
     assert!(expected == found, "- as that release responded, + as it is now:\n{lost}{new}");
 }
 
@@ -126,7 +127,8 @@ async fn keys(client: &mut Client, lines: &mut String) -> std::fmt::Result {
     let now = client.range(all(0)).await.expect("range");
     for pair in &now.kvs {
         let mvccpb::KeyValue { create_revision, mod_revision, version, lease, .. } = pair;
-        let (key, value) = (brief(&pair.key), brief(&pair.value));
+        let key = brief(&pair.key);
+        let value = brief(&pair.value);
         writeln!(
             lines,
             "{key} = {value} create {create_revision} mod {mod_revision} version {version} lease {lease:x}"

@@ -61,7 +61,9 @@ pub(crate) fn answer(operation: &Operation, answer: Answer) -> Answer {
 
 fn header(header: &mut Option<pb::ResponseHeader>) {
     if let Some(header) = header {
-        (header.cluster_id, header.member_id, header.raft_term) = (0, 0, 0);
+        header.cluster_id = 0;
+        header.member_id = 0;
+        header.raft_term = 0;
     }
 }
 

@@ -61,7 +61,8 @@ pub(crate) fn compare_at(
 /// `places` has the endpoints of etcd and the subject: for clients, and for peers.
 fn compare_steps(name: &str, steps: &[Step], places: &[(String, String); 2]) -> usize {
     let [etcd, subject] = places;
-    let (mut etcd_leases, mut subject_leases) = (Vec::new(), Vec::new());
+    let mut etcd_leases = Vec::new();
+    let mut subject_leases = Vec::new();
     let mut differences = Vec::new();
     let show = std::env::var_os("URD_TEST_SHOW").is_some();
     for step in steps {
@@ -144,8 +145,8 @@ fn lines_that_differ(name: &str, expected: &str, found: &str) -> String {
     if expected == found {
         return String::new();
     }
-    let (expected, found): (Vec<&str>, Vec<&str>) =
-        (expected.lines().collect(), found.lines().collect());
+    let expected: Vec<&str> = expected.lines().collect();
+    let found: Vec<&str> = found.lines().collect();
     let same = |(a, b): &(&&str, &&str)| a == b;
     let head = expected.iter().zip(&found).take_while(same).count();
     let rest = expected.len().min(found.len()) - head;

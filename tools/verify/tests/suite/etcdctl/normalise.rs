@@ -190,7 +190,9 @@ fn member_list(bytes: &[u8], (client, peer): (&str, &str)) -> Result<String, Str
 /// Removes the ids and the term from a header.
 pub(crate) fn without_run(header: &mut Option<pb::ResponseHeader>) {
     if let Some(header) = header {
-        (header.cluster_id, header.member_id, header.raft_term) = (0, 0, 0);
+        header.cluster_id = 0;
+        header.member_id = 0;
+        header.raft_term = 0;
     }
 }
 

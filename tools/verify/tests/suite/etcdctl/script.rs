@@ -30,7 +30,8 @@ impl Step {
             let mut bytes = bytes.to_vec();
             // `LEASE12` begins with `LEASE1`.
             for (nth, id) in leases.iter().enumerate().rev() {
-                let (name, id) = (format!("LEASE{}", nth + 1), format!("{id:x}"));
+                let name = format!("LEASE{}", nth + 1);
+                let id = format!("{id:x}");
                 while let Some(at) =
                     bytes.windows(name.len()).position(|found| found == name.as_bytes())
                 {

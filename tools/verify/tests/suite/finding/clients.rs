@@ -85,7 +85,8 @@ fn members_and_clients_follow_a_name_to_its_new_address() {
     let test = concat!(module_path!(), "::members_and_clients_follow_a_name_to_its_new_address");
     with_names(test, |names| {
         let hosts = |third: &str| {
-            let (first, second) = (address(1), address(2));
+            let first = address(1);
+            let second = address(2);
             names.set_hosts(&format!("{first} infra1\n{second} infra2\n{third} infra3\n"));
         };
         hosts(&address(3));

@@ -55,7 +55,8 @@ fn compare(what: &str, etcd: &Answer, subject: &Answer) {
         serde_json::from_str(&answer.body)
             .unwrap_or_else(|error| panic!("{what}: {error} in {answer:?}"))
     };
-    let (expected, found) = (error(etcd), error(subject));
+    let expected = error(etcd);
+    let found = error(subject);
     for (name, value) in expected.as_object().expect("an error is an object") {
         assert_eq!(&found[name], value, "{name} of {what}");
     }

@@ -303,7 +303,8 @@ impl Cluster {
             let Ok(Some(status)) = status else { continue };
             let own = status.header.map_or(0, |header| header.member_id);
             if own != 0 && own == status.leader && status.raft_term > term {
-                (leader, term) = (Some(member.name.clone()), status.raft_term);
+                leader = Some(member.name.clone());
+                term = status.raft_term;
             }
         }
         leader
@@ -370,7 +371,8 @@ impl Cluster {
     /// Adds a member and starts it. Returns its name and its id.
     async fn join(&mut self, by: &str, is_learner: bool, urd_auto_promote: bool) -> (String, u64) {
         let member = self.make();
-        let (name, peer) = (member.name.clone(), member.peer_url());
+        let name = member.name.clone();
+        let peer = member.peer_url();
         let request =
             pb::MemberAddRequest { peer_ur_ls: vec![peer.clone()], is_learner, urd_auto_promote };
         let answer: pb::MemberAddResponse =
@@ -391,7 +393,8 @@ impl Cluster {
     /// Adds a learner through `by`, starts it without data, and waits until it has caught up.
     pub(crate) async fn add_learner(&mut self, by: &str) -> String {
         let member = self.make();
-        let (name, peer) = (member.name.clone(), member.peer_url());
+        let name = member.name.clone();
+        let peer = member.peer_url();
         let request = pb::MemberAddRequest {
             peer_ur_ls: vec![peer.clone()],
             is_learner: true,

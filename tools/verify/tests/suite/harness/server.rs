@@ -121,7 +121,8 @@ impl Launch {
     /// Adds arguments for a cluster of one member on free ports.
     pub(crate) fn member(mut self, name: &str, data: &Path) -> Self {
         let url = || format!("http://127.0.0.1:{}", ports::free());
-        let (client, peer) = (url(), url());
+        let client = url();
+        let peer = url();
         let initial = format!("{name}={peer}");
         self.arguments.extend(server::flags(name, data, [&client, &peer], &initial));
         self
@@ -132,7 +133,8 @@ impl Launch {
         let directory = (self.make_directory)();
         let log = directory.path().join("stderr.log");
         let data = self.data_directory.clone().unwrap_or_else(|| directory.path().join("data"));
-        let (client_port, peer_port) = (ports::free(), ports::free());
+        let client_port = ports::free();
+        let peer_port = ports::free();
         let mut server =
             Server { launch: self, child: None, client_port, peer_port, data, log, directory };
         server.start();
@@ -150,7 +152,8 @@ impl Launch {
     /// Runs the program with only its own arguments until it ends: for starts that must fail, and for `--version`.
     pub(crate) fn run(self) -> Ended {
         let directory = scratch_directory();
-        let (out, err) = (directory.path().join("stdout"), directory.path().join("stderr"));
+        let out = directory.path().join("stdout");
+        let err = directory.path().join("stderr");
         let file = |path: &Path| std::fs::File::create(path).expect("create a file of ours");
         let mut command = self.command();
         command.current_dir(directory.path()).stdout(file(&out)).stderr(file(&err));
@@ -274,7 +277,8 @@ impl Server {
                 return;
             }
             // New ports. A single member may change its advertised URLs.
-            (self.client_port, self.peer_port) = (ports::free(), ports::free());
+            self.client_port = ports::free();
+            self.peer_port = ports::free();
         }
         if let Err(text) = self.attempt() {
             panic!("{text}");
@@ -325,7 +329,8 @@ impl Server {
     }
 
     fn settings(&self) -> Vec<(&'static str, String)> {
-        let (client, peer) = (self.endpoint(), self.peer_endpoint());
+        let client = self.endpoint();
+        let peer = self.peer_endpoint();
         let advertised = &self.launch.advertised_peer_url;
         let advertised = advertised.clone().unwrap_or_else(|| format!("http://{peer}"));
         let name = &self.launch.name;

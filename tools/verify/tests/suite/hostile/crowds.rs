@@ -91,8 +91,8 @@ async fn ten_thousand_streams() {
             reply.await.expect("an answer within 30 s").expect("an answer, not a broken stream");
         assert_eq!(reply.grpc_status(), Some("0"), "{reply:?}");
     }
-    let (after, peak) =
-        (process::resident_bytes(server.pid()), process::resident_bytes_peak(server.pid()));
+    let after = process::resident_bytes(server.pid());
+    let peak = process::resident_bytes_peak(server.pid());
     println!(
         "10,000 streams: server memory {:.1} MiB before, {:.1} with all open ({:.1} KiB each), {:.1} after, {:.1} at most",
         process::mib(before),

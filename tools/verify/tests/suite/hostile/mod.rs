@@ -113,8 +113,8 @@ async fn attack_server<T: Send + 'static>(
     });
     let report = bystander.finish().await;
     server.assert_running(name);
-    let (after, peak) =
-        (process::resident_bytes(server.pid()), process::resident_bytes_peak(server.pid()));
+    let after = process::resident_bytes(server.pid());
+    let peak = process::resident_bytes_peak(server.pid());
     println!(
         "{name}: {took:.1?}; bystander: {} answers, the longest took {:.1?}; server memory: {:.1} MiB before, \
          {:.1} after, {:.1} at most",

@@ -138,7 +138,8 @@ fn all_data_are_imported_and_exported_back() {
         return;
     }
     let (etcd, expected) = Etcd::filled();
-    let (old, directory) = (etcd.server.data_directory(), etcd.server.directory());
+    let old = etcd.server.data_directory();
+    let directory = etcd.server.directory();
     let new: PathBuf = directory.join("urd");
     let printed = well(&["import", "--from", text(old), "--data-dir", text(&new)]);
     assert!(printed.starts_with("imported revision "), "{printed}");
@@ -180,7 +181,8 @@ fn a_new_etcd_without_snap_file_is_imported() {
     let created: Value = serde_json::from_str(&created).expect("v2's API answers JSON");
     let index = created["node"]["createdIndex"].as_u64().expect("an index");
     etcd.server.kill();
-    let (old, new) = (etcd.server.data_directory(), etcd.server.directory().join("urd"));
+    let old = etcd.server.data_directory();
+    let new = etcd.server.directory().join("urd");
     let printed = well(&["import", "--from", text(old), "--data-dir", text(&new)]);
     assert!(
         printed.ends_with(&format!("imported 2 nodes of v2's API, at index {index}\n")),

@@ -25,7 +25,8 @@ fn refuses(from: &Path, code: i32, words: &[&str]) {
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("make a directory of ours");
     for entry in fs::read_dir(from).expect("list a directory of ours").flatten() {
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        let from = entry.path();
+        let to = to.join(entry.file_name());
         if from.is_dir() {
             copy(&from, &to);
         } else if !text(&from).ends_with(".tmp") {
@@ -77,7 +78,9 @@ fn invalid_directories_are_not_imported() {
     // `member` of that directory is accepted too, and the log may be elsewhere.
     let apart = other("apart");
     fs::rename(apart.join("member/wal"), apart.join("log")).expect("move a directory of ours");
-    let (member, log, new) = (apart.join("member"), apart.join("log"), apart.join("new"));
+    let member = apart.join("member");
+    let log = apart.join("log");
+    let new = apart.join("new");
     let from = ["import", "--from", text(&member), "--from-wal-dir", text(&log)];
     well(&[&from[..], &["--data-dir", text(&new)]].concat());
     let output = urdutl(&[&from[..], &["--data-dir", text(&new)]].concat());

@@ -68,7 +68,9 @@ async fn thousands_of_leases_expire_at_once() {
     let early = until.saturating_duration_since(Instant::now());
     tokio::time::sleep(early.saturating_sub(Duration::from_millis(200))).await;
     let mut other = Client::connect(&bench.server.endpoint()).await;
-    let (mut puts, mut first_gone, mut checked) = (Vec::new(), None, Instant::now());
+    let mut puts = Vec::new();
+    let mut first_gone = None;
+    let mut checked = Instant::now();
     let count = pb::RangeRequest { count_only: true, ..prefix_request("crowd/") };
     let (first_gone, all_gone) = loop {
         let begin = Instant::now();

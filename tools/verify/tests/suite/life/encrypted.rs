@@ -33,7 +33,8 @@ fn changed_certificates_are_used_without_a_restart() {
         return;
     }
     let directory = scratch_directory();
-    let (used, new) = (directory.path().join("used"), directory.path().join("new"));
+    let used = directory.path().join("used");
+    let new = directory.path().join("new");
     let used_certificates = create(&used);
     let url = format!("https://127.0.0.1:{}", ports::free());
     // The harness requests the health at another address, without TLS.

@@ -20,12 +20,14 @@ fn keys(value: &Value) -> BTreeSet<String> {
 
 #[test]
 fn version_and_health_have_etcds_shape() {
-    let (etcd, subject) =
-        (Server::start_fresh(Program::Etcd), Server::start_fresh(Program::Subject));
+    let etcd = Server::start_fresh(Program::Etcd);
+    let subject = Server::start_fresh(Program::Subject);
     for path in ["/version", "/health"] {
-        let (expected, found) = (get(&etcd, path), get(&subject, path));
+        let expected = get(&etcd, path);
+        let found = get(&subject, path);
         assert_eq!((found.status, expected.status), (200, 200), "{path}");
-        let (expected_keys, found_keys) = (keys(&json(&expected)), keys(&json(&found)));
+        let expected_keys = keys(&json(&expected));
+        let found_keys = keys(&json(&found));
         assert!(
             expected_keys.is_subset(&found_keys),
             "{path}: {expected_keys:?}, found {found_keys:?}"
@@ -36,8 +38,8 @@ fn version_and_health_have_etcds_shape() {
 
 #[test]
 fn methods_and_types_are_etcds() {
-    let (etcd, subject) =
-        (Server::start_fresh(Program::Etcd), Server::start_fresh(Program::Subject));
+    let etcd = Server::start_fresh(Program::Etcd);
+    let subject = Server::start_fresh(Program::Subject);
     let paths =
         ["/health", "/health/", "/version", "/metrics", "/debug/vars", "/debug", "/nothing"];
     for path in paths {
@@ -56,8 +58,8 @@ fn methods_and_types_are_etcds() {
 
 #[test]
 fn variables_are_those_of_etcd_but_gos_memory() {
-    let (etcd, subject) =
-        (Server::start_fresh(Program::Etcd), Server::start_fresh(Program::Subject));
+    let etcd = Server::start_fresh(Program::Etcd);
+    let subject = Server::start_fresh(Program::Subject);
     let [expected, found] = [&etcd, &subject].map(|server| json(&get(server, "/debug/vars")));
     let mut names = keys(&expected);
     names.remove("memstats");

@@ -97,7 +97,8 @@ async fn clients_that_do_not_read_leave_memory_to_others() {
     let limits = [metric("urd_memory_limit_bytes"), metric("urd_memory_requests_limit_bytes")];
     assert_eq!(limits.map(|bytes| bytes as u64), [LIMIT, LIMIT / 4]);
     let mut stalled = Vec::new();
-    let (mut used, mut held) = (0, 0.0_f64);
+    let mut used = 0;
+    let mut held = 0.0_f64;
     for number in 0..STALLED {
         stalled.push(ask_without_reading(&endpoint, &three).await);
         // Others are served meanwhile. The server closes the first connections after a while.

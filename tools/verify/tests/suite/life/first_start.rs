@@ -60,7 +60,8 @@ fn a_later_start_needs_its_log() {
         return;
     }
     let directory = directory_on_disk();
-    let (data, wal) = (directory.path().join("data"), directory.path().join("wal"));
+    let data = directory.path().join("data");
+    let wal = directory.path().join("wal");
     let launch = Launch::new(Program::Subject).data_directory(&data);
     let mut server = launch.argument(format!("--wal-dir={}", wal.display())).start();
     server.kill();

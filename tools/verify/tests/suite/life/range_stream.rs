@@ -51,7 +51,9 @@ fn merge(chunks: Vec<pb::RangeStreamResponse>) -> pb::RangeResponse {
         let part = chunk.range_response.expect("every chunk holds a range response");
         assert!(merged.header.is_none(), "a chunk after the one with the header");
         merged.kvs.extend(part.kvs);
-        (merged.header, merged.more, merged.count) = (part.header, part.more, part.count);
+        merged.header = part.header;
+        merged.more = part.more;
+        merged.count = part.count;
     }
     merged
 }

@@ -25,7 +25,8 @@ fn forbidden_io_uring_is_replaced_by_epoll_unless_it_was_asked_for() {
     for forbidden in [&IO_URING_CALLS[..], &IO_URING_CALLS[1..2], &IO_URING_CALLS[2..]] {
         let rules = forbidden.iter().map(|call| (*call, Vec::new())).collect();
         let architecture = std::env::consts::ARCH.try_into().expect("a known architecture");
-        let (other, these) = (SeccompAction::Allow, SeccompAction::Errno(EPERM));
+        let other = SeccompAction::Allow;
+        let these = SeccompAction::Errno(EPERM);
         let filter = SeccompFilter::new(rules, other, these, architecture).expect("valid rules");
         let filter: BpfProgram = filter.try_into().expect("a filter that fits");
         let directory = directory_on_disk();

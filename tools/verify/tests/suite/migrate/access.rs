@@ -8,7 +8,8 @@ use crate::harness::{Client, Program, Server, only_urd};
 const PASSWORD: &str = "sesame";
 
 async fn add_user(client: &mut Client, name: &str) {
-    let (name, password) = (name.to_owned(), PASSWORD.to_owned());
+    let name = name.to_owned();
+    let password = PASSWORD.to_owned();
     let request = pb::AuthUserAddRequest { name, password, ..Default::default() };
     let path = "/etcdserverpb.Auth/UserAdd";
     let _: pb::AuthUserAddResponse = client.call(path, request).await.expect("add a user");

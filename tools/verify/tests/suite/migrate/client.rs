@@ -21,7 +21,8 @@ fn source(endpoints: &[String], login: Option<Login>) -> Source {
 
 async fn add_root(client: &Client) {
     let path = "/etcdserverpb.Auth/UserAdd";
-    let (name, password) = ("root".to_owned(), "sesame".to_owned());
+    let name = "root".to_owned();
+    let password = "sesame".to_owned();
     let request = pb::AuthUserAddRequest { name, password, ..Default::default() };
     let _: pb::AuthUserAddResponse = client.unary(path, request).await.expect("add a user");
     let path = "/etcdserverpb.Auth/UserGrantRole";

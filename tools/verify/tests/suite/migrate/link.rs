@@ -23,8 +23,10 @@ impl Link {
     pub(super) async fn to(target: String) -> Link {
         let endpoint = format!("127.0.0.1:{}", ports::free());
         let listener = TcpListener::bind(&endpoint).await.expect("bind a free port");
-        let (is_cut, cuts) = (Arc::new(AtomicBool::new(false)), watch::Sender::new(0));
-        let (refuses, ends) = (Arc::clone(&is_cut), cuts.subscribe());
+        let is_cut = Arc::new(AtomicBool::new(false));
+        let cuts = watch::Sender::new(0);
+        let refuses = Arc::clone(&is_cut);
+        let ends = cuts.subscribe();
         let bytes_max = Arc::new(AtomicU64::new(u64::MAX));
         let limit = Arc::clone(&bytes_max);
         tokio::spawn(async move {
@@ -32,16 +34,18 @@ impl Link {
                 if refuses.load(Ordering::SeqCst) {
                     continue;
                 }
-                let (target, mut ends) = (target.clone(), ends.clone());
-                let (limit, refuses) = (limit.load(Ordering::SeqCst), Arc::clone(&refuses));
+                let target = target.clone();
+                let mut ends = ends.clone();
+                let limit = limit.load(Ordering::SeqCst);
+                let refuses = Arc::clone(&refuses);
                 ends.mark_unchanged();
                 tokio::spawn(async move {
                     let Ok(mut far) = TcpStream::connect(target).await else { return };
                     near.set_nodelay(true).ok();
                     far.set_nodelay(true).ok();
                     // Either side may end the connection, and so may a cut.
-                    let ((mut from_near, mut to_near), (from_far, mut to_far)) =
-                        (near.split(), far.split());
+                    let (mut from_near, mut to_near) = near.split();
+                    let (from_far, mut to_far) = far.split();
                     let mut from_far = from_far.take(limit);
                     tokio::select! {
                         _ = copy(&mut from_near, &mut to_far) => {}

@@ -48,7 +48,9 @@ impl Writers {
         let stop = Arc::new(AtomicBool::new(false));
         let period = Duration::from_secs(1) * u32::try_from(ways.len()).expect("few") / rate;
         let start = |(nth, (first, then)): (usize, &(String, String))| {
-            let (stop, first, then) = (Arc::clone(&stop), first.clone(), then.clone());
+            let stop = Arc::clone(&stop);
+            let first = first.clone();
+            let then = then.clone();
             tokio::spawn(async move { write(nth, first, then, period, &stop).await })
         };
         Writers { tasks: ways.iter().enumerate().map(start).collect(), stop }
@@ -157,7 +159,8 @@ pub(super) async fn open_watch(
 
 /// After a failure it continues from its last revision on another connection, as etcd's clients do.
 async fn watch(endpoint: &str, from: i64, last: &AtomicI64) -> BTreeMap<i64, String> {
-    let (mut seen, mut next) = (BTreeMap::new(), from);
+    let mut seen = BTreeMap::new();
+    let mut next = from;
     while next <= last.load(Ordering::SeqCst) {
         let Ok(mut client) = Client::try_connect(endpoint).await else {
             sleep(Duration::from_millis(20)).await;

@@ -20,7 +20,8 @@ async fn enter(client: &mut Client, lease: i64) -> JoinHandle<LockResponse> {
         let request = LockRequest { name: "m".into(), lease };
         caller.call("/v3lockpb.Lock/Lock", request).await.expect("lock")
     });
-    let (begun, key) = (Instant::now(), format!("m/{lease}"));
+    let begun = Instant::now();
+    let key = format!("m/{lease}");
     loop {
         let found = client.range(prefix_request("m/")).await.expect("range").kvs;
         if found.iter().any(|kv| kv.key == key) {

@@ -24,8 +24,8 @@ async fn grant(client: &mut Client, id: i64, ttl: u64) {
 
 async fn renew_for_ever(mut client: Client, id: i64) {
     loop {
-        let (path, request) =
-            ("/etcdserverpb.Lease/LeaseKeepAlive", pb::LeaseKeepAliveRequest { id });
+        let path = "/etcdserverpb.Lease/LeaseKeepAlive";
+        let request = pb::LeaseKeepAliveRequest { id };
         let renewed = client.first::<_, pb::LeaseKeepAliveResponse>(path, request).await;
         assert!(renewed.expect("renew").ttl > 0);
         sleep(Duration::from_millis(200)).await;
@@ -67,8 +67,8 @@ async fn a_lease_lives_as_long_as_etcd_may_renew_it() {
     let refused = new.lease_revoke(pb::LeaseRevokeRequest { id: 1 }).await.unwrap_err();
     assert!(refused.message().contains("may be in use at etcd"), "{refused}");
     new.lease_revoke(pb::LeaseRevokeRequest { id: 3 }).await.expect("nobody renews it at etcd");
-    let (renewed, ended) =
-        ("renewed at etcd: 1 (0000000000000001)", "still renew: 1 (0000000000000003)");
+    let renewed = "renewed at etcd: 1 (0000000000000001)";
+    let ended = "still renew: 1 (0000000000000003)";
     wait_for_status(&urd, &[renewed, ended, "which get no events: 1;"]).await;
     let refused = migrate(&urd, &["release"]).await.unwrap_err();
     assert!(refused.contains("etcd still responds"), "{refused}");

@@ -38,7 +38,8 @@ async fn clients_read_again_after_the_source_is_lost() {
     old.lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 3600 }).await.expect("grant");
     old.put(pb::PutRequest { lease: 7, ..put_request("a", b"copied") }).await.expect("put");
     let link = Link::to(source.endpoint()).await;
-    let (begun, mut standby) = (now(), follower_of(&link.endpoint).start());
+    let begun = now();
+    let mut standby = follower_of(&link.endpoint).start();
     wait_until_ready(&standby).await;
     until("the standby has caught up", async || caught_up(&standby) >= begun).await;
     let refused = migrate(&standby, &LOST).await.unwrap_err();

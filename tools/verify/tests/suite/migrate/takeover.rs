@@ -99,7 +99,8 @@ async fn a_cluster_takes_over_while_clients_write_and_watch() {
         return;
     }
     let migration = Migration::start(&[STEADY_LEADER]).await;
-    let (etcd, urd) = (migration.etcd.endpoints(), migration.urd.endpoints());
+    let etcd = migration.etcd.endpoints();
+    let urd = migration.urd.endpoints();
     let revision = migration.can_write(&urd[0]).await.expect("write through Urd");
     let watchers = setting("URD_MIGRATE_WATCHERS", 30) as usize;
     let watchers = Watchers::start(&urd, watchers, revision + 1);
@@ -216,7 +217,8 @@ async fn a_switch_is_undone_after_the_death_of_its_member() {
     // As after the death of a member in the first step: "urd", and an old time in milliseconds.
     let now = std::time::UNIX_EPOCH.elapsed().expect("a time after 1970").as_millis() as u64;
     let member_id = 0x7572_6400_0000_0000 | ((now - 60_000) & 0xffff_ffff);
-    let (action, alarm) = (AlarmAction::Activate.into(), pb::AlarmType::Corrupt.into());
+    let action = AlarmAction::Activate.into();
+    let alarm = pb::AlarmType::Corrupt.into();
     let request = pb::AlarmRequest { action, member_id, alarm };
     Client::connect(&etcd).await.alarm(request).await.expect("raise an alarm");
     migration.can_write(&etcd).await.unwrap_err();
@@ -256,7 +258,8 @@ async fn an_aborted_migration_does_not_change_etcd() {
         return;
     }
     let migration = Migration::start(&[]).await;
-    let (name, endpoint) = (migration.urd.names()[2].clone(), migration.urd.endpoints()[0].clone());
+    let name = migration.urd.names()[2].clone();
+    let endpoint = migration.urd.endpoints()[0].clone();
     migration.can_write(&endpoint).await.expect("write through Urd");
     let mut watching = Client::connect(&endpoint).await;
     let create = pb::WatchCreateRequest { key: "probe".into(), ..Default::default() };

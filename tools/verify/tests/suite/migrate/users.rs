@@ -23,7 +23,8 @@ pub(super) async fn start_etcd() -> Server {
 async fn enable_authentication(etcd: &Server) {
     let mut client = Client::connect(&etcd.endpoint()).await;
     for name in ["root", "writer"] {
-        let (name, password) = (name.to_owned(), PASSWORD.to_owned());
+        let name = name.to_owned();
+        let password = PASSWORD.to_owned();
         let request = pb::AuthUserAddRequest { name, password, ..Default::default() };
         let path = "/etcdserverpb.Auth/UserAdd";
         let _: pb::AuthUserAddResponse = client.call(path, request).await.expect("add a user");
@@ -124,8 +125,8 @@ async fn guests_are_refused_as_soon_as_etcd_has_enabled_authentication() {
     let reading = async {
         let mut root = direct.log_in("root", PASSWORD).await.expect("log in");
         root.put(put_request("a", b"protected")).await.expect("put");
-        let (begun, read) =
-            (Instant::now(), pb::RangeRequest { serializable: true, ..get_request("a") });
+        let begun = Instant::now();
+        let read = pb::RangeRequest { serializable: true, ..get_request("a") };
         while let Ok(response) = guest.range(read.clone()).await {
             assert_eq!(response.kvs[0].value, "open");
             assert!(begun.elapsed() < PATIENCE, "the guest still reads");

@@ -180,7 +180,8 @@ async fn an_election_has_one_leader_and_all_observers_get_it() {
         let mut leaders: tonic::Streaming<election::LeaderResponse> =
             observer.converse(OBSERVE, requests).await.expect("observe");
         while let Ok(Some(leader)) = leaders.message().await {
-            let (header, kv) = (leader.header.expect("a header"), leader.kv.expect("a key"));
+            let header = leader.header.expect("a header");
+            let kv = leader.kv.expect("a key");
             let value = String::from_utf8_lossy(&kv.value).into_owned();
             assert!(header.revision >= kv.mod_revision);
             if sender.send((value, kv.lease, kv.mod_revision)).is_err() {

@@ -19,7 +19,8 @@ pub(super) async fn fill(client: &mut Client) {
     }
     for round in 0..3_u8 {
         for number in 0..300_usize {
-            let (key, value) = (format!("m/{number}"), vec![round; number * usize::from(round)]);
+            let key = format!("m/{number}");
+            let value = vec![round; number * usize::from(round)];
             client.put(put_request(&key, &value)).await.expect("put");
         }
         let delete =

@@ -25,7 +25,8 @@ fn run(program: &Path, arguments: &[&str]) -> String {
         .args(arguments)
         .output()
         .unwrap_or_else(|error| panic!("run {}: {error}", program.display()));
-    let (stdout, stderr) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
+    let stdout = String::from_utf8_lossy(&stdout);
+    let stderr = String::from_utf8_lossy(&stderr);
     assert!(status.success(), "{} {arguments:?}: {stdout}{stderr}", program.display());
     stdout.into_owned()
 }
@@ -43,7 +44,8 @@ fn restorer() -> PathBuf {
 /// An etcd restored from a snapshot file.
 fn restore(file: &Path, directory: &Path) -> Server {
     let data = directory.join("restored");
-    let (file, to) = (file.to_str().expect("UTF-8"), data.to_str().expect("UTF-8"));
+    let file = file.to_str().expect("UTF-8");
+    let to = data.to_str().expect("UTF-8");
     let status = run(&restorer(), &["snapshot", "status", file]);
     assert!(status.split(", ").count() >= 4, "{status}");
     run(
@@ -69,7 +71,8 @@ async fn a_restored_etcd_has_all_data() {
     fill(&mut client).await;
     let file = urd.directory().join("snapshot.db");
     let saving = tokio::task::spawn_blocking({
-        let (endpoint, file) = (urd.endpoint(), file.clone());
+        let endpoint = urd.endpoint();
+        let file = file.clone();
         move || {
             let file = file.to_str().expect("UTF-8");
             run(&etcdctl_path(), &["--endpoints", &endpoint, "snapshot", "save", file])
@@ -175,7 +178,8 @@ async fn messages_have_the_remaining_size() {
 
 /// A put in a transaction.
 fn put_operation(key: &[u8], value: &[u8], lease: i64) -> pb::RequestOp {
-    let (key, value) = (key.to_vec().into(), value.to_vec().into());
+    let key = key.to_vec().into();
+    let value = value.to_vec().into();
     let put = pb::PutRequest { key, value, lease, ..Default::default() };
     pb::RequestOp { request: Some(Request::RequestPut(put)) }
 }

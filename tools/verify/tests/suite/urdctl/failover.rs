@@ -35,7 +35,8 @@ fn an_unreachable_endpoint_is_reported_and_skipped() {
 
 #[test]
 fn the_error_names_all_unreachable_endpoints() {
-    let (one, other) = (nobody(), nobody());
+    let one = nobody();
+    let other = nobody();
     let both = format!("{one},{other}");
     for command in [&["get", "a"][..], &["put", "a", "1"], &["watch", "a"], &["lease", "list"]] {
         let mut arguments = command.to_vec();
@@ -74,7 +75,8 @@ fn endpoint_commands_use_each_endpoint() {
 #[test]
 fn the_leader_is_found_while_a_member_is_down() {
     let server = Server::start_fresh(Program::Subject);
-    let (dead, leader) = (nobody(), server.endpoint());
+    let dead = nobody();
+    let leader = server.endpoint();
     for endpoints in [format!("{dead},{leader}"), format!("{leader},{dead}")] {
         let printed = urdctl(&endpoints, &["move-leader", "1234"]);
         assert!(printed.stderr().contains("bad leader transferee"), "{}", printed.stderr());
@@ -154,8 +156,8 @@ fn a_watch_that_breaks_at_once_goes_to_the_next_endpoint() {
 
 #[test]
 fn a_paused_server_is_skipped() {
-    let (paused, server) =
-        (Server::start_fresh(Program::Subject), Server::start_fresh(Program::Subject));
+    let paused = Server::start_fresh(Program::Subject);
+    let server = Server::start_fresh(Program::Subject);
     paused.signal(rustix::process::Signal::STOP);
     let both = format!("{},{}", paused.endpoint(), server.endpoint());
     let put = urdctl(&both, &["put", "a", "1", "--dial-timeout=3s"]);

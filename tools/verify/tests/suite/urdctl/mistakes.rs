@@ -106,7 +106,8 @@ fn revert_leaves_alone_what_changes_meanwhile() {
 #[test]
 fn revert_keeps_leases_and_brings_back_no_dead_lock() {
     let scene = Scene(Server::start_fresh(Program::Subject));
-    let (live, dead) = (scene.grant(), scene.grant());
+    let live = scene.grant();
+    let dead = scene.grant();
     scene
         .run_all(&[&format!("put /live 1 --lease={live}"), &format!("put /lock 2 --lease={dead}")]);
     scene.run_all(&["del --prefix /", &format!("lease revoke {dead}")]);

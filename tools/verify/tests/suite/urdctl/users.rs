@@ -70,7 +70,8 @@ fn users_and_roles_are_printed_as_in_etcdctl_3_7() {
             && without_term(&printed.stdout()) == step.stdout
             && error.starts_with(step.error);
         if !is_equal {
-            let (stdout, code) = (printed.stdout(), printed.code);
+            let stdout = printed.stdout();
+            let code = printed.code;
             differences.push(format!(
                 "{}\n  expected {}: {}{}\n  found {code:?}: {stdout}{error}",
                 step.text, step.code, step.stdout, step.error

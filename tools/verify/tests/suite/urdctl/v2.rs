@@ -66,7 +66,8 @@ fn prints_the_same_as_etcdctl_against_the_subject() {
 fn compare(program: Program) {
     let steps = script::parse(include_str!("v2.script"));
     assert!(steps.len() >= COMMANDS_MIN, "only {} commands", steps.len());
-    let (beside_etcdctl, beside_urdctl) = (start(program), start(program));
+    let beside_etcdctl = start(program);
+    let beside_urdctl = start(program);
     let run = |ctl: Ctl, server: &Server, step: &Step| {
         ctl.run(command(ctl, server).args(step.arguments()), &step.input)
     };
@@ -106,8 +107,8 @@ fn errors_have_etcdctls_words() {
         &["member", "remove", "abc"],
         &["user", "get", "nobody"],
     ] {
-        let (expected, found) =
-            (run(Ctl::Etcdctl, &server, arguments), run(Ctl::Urdctl, &server, arguments));
+        let expected = run(Ctl::Etcdctl, &server, arguments);
+        let found = run(Ctl::Urdctl, &server, arguments);
         assert_eq!(found, expected, "{arguments:?}");
     }
 }
@@ -129,7 +130,8 @@ fn keys_expire_after_their_ttl() {
 
 #[test]
 fn watches_print_the_events_of_etcdctl() {
-    let (beside_etcdctl, beside_urdctl) = (etcd(), etcd());
+    let beside_etcdctl = etcd();
+    let beside_urdctl = etcd();
     let told = |ctl: Ctl, server: &Server| {
         let set = |key: &str, value: &str| {
             run(Ctl::Urdctl, server, &["set", key, value]).expect(0);

@@ -156,20 +156,25 @@ impl Run<'_> {
         add(&mut self.random, if writes { 25 } else { 40 }, "prevValue", value);
         let index = self.some_index();
         add(&mut self.random, if writes { 25 } else { 40 }, "prevIndex", index);
-        let (exist, refresh, dir) = (flag(self), flag(self), flag(self));
+        let exist = flag(self);
+        let refresh = flag(self);
+        let dir = flag(self);
         add(&mut self.random, if is_put { 60 } else { 8 }, "prevExist", exist);
         add(&mut self.random, if is_put { 20 } else { 2 }, "refresh", refresh);
         add(&mut self.random, 60, "dir", dir);
         let ttl = self.choose(&TTLS).to_owned();
         add(&mut self.random, if writes { 50 } else { 4 }, "ttl", ttl);
-        let (recursive, sorted, quorum) = (flag(self), flag(self), flag(self));
+        let recursive = flag(self);
+        let sorted = flag(self);
+        let quorum = flag(self);
         add(&mut self.random, if writes { 8 } else { 100 }, "recursive", recursive);
         add(&mut self.random, if writes { 8 } else { 60 }, "sorted", sorted);
         add(&mut self.random, if writes { 8 } else { 40 }, "quorum", quorum);
         // GET requests that wait are made elsewhere.
         let wait = self.choose(if method == "GET" { &["false", "x"] } else { &FLAGS }).to_owned();
         add(&mut self.random, 6, "wait", wait);
-        let (stream, bare) = (flag(self), flag(self));
+        let stream = flag(self);
+        let bare = flag(self);
         add(&mut self.random, 6, "stream", stream);
         add(&mut self.random, 12, "noValueOnSuccess", bare);
         let index = self.some_index();

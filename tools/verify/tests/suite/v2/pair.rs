@@ -134,7 +134,8 @@ impl Pair {
 
     /// Brings both to the same index.
     pub(super) fn level(&self) {
-        let (of_etcd, of_subject) = (index_at(&self.etcd), index_at(&self.subject));
+        let of_etcd = index_at(&self.etcd);
+        let of_subject = index_at(&self.subject);
         let behind = if of_etcd < of_subject { &self.etcd } else { &self.subject };
         for _ in 0..of_etcd.abs_diff(of_subject) {
             set(behind, "/_level", "");
@@ -146,7 +147,8 @@ impl Pair {
 
     /// Sends a request to both. Panics if the responses differ.
     pub(super) fn ask(&self, asked: &Asked) -> Answer {
-        let (expected, found) = (asked.send(&self.etcd), asked.send(&self.subject));
+        let expected = asked.send(&self.etcd);
+        let found = asked.send(&self.subject);
         if let Some(difference) = differences(&expected, &found, is_sorted(&asked.path)) {
             panic!("{asked}\n{difference}");
         }
@@ -202,7 +204,8 @@ fn differences(expected: &Answer, found: &Answer, is_sorted: bool) -> Option<Str
     let view = |answer: &Answer| {
         (answer.status, headers(answer), comparable_body(&answer.body, is_sorted))
     };
-    let (of_etcd, of_subject) = (view(expected), view(found));
+    let of_etcd = view(expected);
+    let of_subject = view(found);
     (of_etcd != of_subject).then(|| {
         format!(
             "etcd:    {of_etcd:?}\nsubject: {of_subject:?}\netcd's body:    {}\nsubject's body: {}",

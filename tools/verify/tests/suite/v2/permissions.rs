@@ -58,7 +58,8 @@ const PAGES: [&str; 9] = [
 
 fn asked(line: &'static str) -> Asked {
     let mut words = line.trim().splitn(3, ' ');
-    let (method, path) = (words.next().expect("a method"), words.next().expect("a path"));
+    let method = words.next().expect("a method");
+    let path = words.next().expect("a path");
     let mut asked = Asked::new(method, path);
     if let Some(body) = words.next() {
         asked.body = body.into();

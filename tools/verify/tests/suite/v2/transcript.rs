@@ -206,7 +206,8 @@ fn members_are_listed_and_changed() {
         let members = get("/v2/members").send(endpoint);
         let listed: serde_json::Value = serde_json::from_str(&members.body).expect("JSON");
         let own = &listed["members"][0];
-        let (id, peer) = (own["id"].as_str().expect("an id"), &own["peerURLs"][0]);
+        let id = own["id"].as_str().expect("an id");
+        let peer = &own["peerURLs"][0];
         let expected = format!(
             "{{\"members\":[{{\"id\":\"{id}\",\"name\":\"member\",\"peerURLs\":[{peer}],\
              \"clientURLs\":[\"http://{endpoint}\"]}}]}}\n"
