@@ -6,7 +6,7 @@ import { button, h, say } from "./dom.js";
 import { explain, loginForm } from "./failure.js";
 import { bytes, duration, number, plural, rate, span } from "./format.js";
 import { headline, memberTable, problems } from "./members.js";
-import { Plot, shownSpan } from "./plot.js";
+import { Plot, TimeAxis, shownSpan } from "./plot.js";
 import { HOUR, RECENT, STAGES } from "./samples.js";
 import { follow, refresh, session } from "./session.js";
 import { upkeep } from "./upkeep.js";
@@ -52,13 +52,16 @@ function load(onpoint, choices) {
     label: (value) => (value < 10 ? String(value) : number(value)),
     onpoint,
   });
+  const times = new TimeAxis();
   const element = section(
     "Requests",
     h("div", { class: "figures" }, calls.element, writes.element, choices),
     drawn.element,
+    times.element,
   );
   const update = (samples, sample) => {
     drawn.draw(samples);
+    times.draw(samples);
     say(calls.value, rate(sample?.calls));
     say(writes.value, rate(sample?.writes));
   };
@@ -97,6 +100,7 @@ function stage(name, onpoint) {
 function latencies(onpoint) {
   const stages = STAGES.map((name) => stage(name, onpoint));
   const head = ["Stage", "Over time", "p50", "p99"].map((title) => h("th", { scope: "col" }, title));
+  const times = new TimeAxis();
   const table = h(
     "table",
     { class: "stages" },
@@ -106,10 +110,15 @@ function latencies(onpoint) {
       {},
       stages.map((stage) => stage.element),
     ),
+    h("tfoot", { "aria-hidden": "true" }, h("tr", {}, h("td"), h("td", {}, times.element), h("td"), h("td"))),
   );
+  const update = (samples, sample) => {
+    stages.forEach((stage) => stage.update(samples, sample));
+    times.draw(samples);
+  };
   return {
     element: section("Where a put spends its time", table),
-    update: (...now) => stages.forEach((stage) => stage.update(...now)),
+    update,
     mark: (sample) => stages.forEach((stage) => stage.mark(sample)),
   };
 }
@@ -169,7 +178,7 @@ function space() {
     bar.setAttribute("aria-valuenow", Math.round((inUse / whole) * 100));
     bar.classList.toggle("high", quota > 0 && inUse / quota > 0.8);
     say(total, bytes(inUse));
-    say(text, `${quota > 0 ? `of ${bytes(quota)} allowed` : "used, without a quota"} · the file has ${bytes(size)}`);
+    say(text, `${quota > 0 ? `of ${bytes(quota)} allowed` : "used, without a quota"} · the store takes ${bytes(size)}`);
     const rows = Object.entries(facts(metrics, status.time));
     if (!list.children.length) list.append(...rows.map(([name]) => h("div", {}, h("dt", {}, name), h("dd"))));
     rows.forEach(([, value], index) => say(list.children[index].lastChild, value));

@@ -20,6 +20,35 @@ function round(value) {
 const path = (name) => svg("path", { class: name, "vector-effect": "non-scaling-stroke" });
 const points = (run) => run.map((point) => point.join(" ")).join("L");
 
+/** Seconds between the labels of a time axis. Each step divides an hour, so that labels are round times. */
+const TIME_STEPS = [10, 15, 30, 60, 120, 300, 600, 900, 1200, 1800, 3600];
+/** Pixels that a label of a time axis needs. */
+const TIME_LABEL_WIDTH = 72;
+
+/** Times of day, for the plots above it. It must be as wide as they are. */
+export class TimeAxis {
+  element = h("div", { class: "times", "aria-hidden": "true" });
+
+  draw(samples) {
+    const [seconds, width] = [shownSpan(samples), this.element.clientWidth];
+    if (!samples.length || !width) return this.element.replaceChildren();
+    const step = TIME_STEPS.find((step) => (step / seconds) * width >= TIME_LABEL_WIDTH) ?? TIME_STEPS.at(-1);
+    const form = { hourCycle: "h23", timeStyle: step < 60 ? "medium" : "short" };
+    const begin = samples.at(-1).time / 1000 - seconds;
+    const marks = [];
+    for (let time = Math.ceil(begin / step) * step; time <= begin + seconds; time += step) {
+      const label = h("span", {}, new Date(time * 1000).toLocaleTimeString([], form));
+      const percent = ((time - begin) / seconds) * 100;
+      // A label moves from the right of its tick to the left, so that it never reaches beyond the plot.
+      label.style.transform = `translateX(-${percent}%)`;
+      const mark = h("div", {}, label);
+      mark.style.left = `${percent}%`;
+      marks.push(mark);
+    }
+    this.element.replaceChildren(...marks);
+  }
+}
+
 export class Plot {
   /**
    * - `lines` are `{ name, value, isFilled }`: a class of the style sheet, and a function that reads a sample.
