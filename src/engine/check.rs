@@ -131,7 +131,7 @@ fn check_part(
         }
         if part.is_dead(index) {
             dead += 1;
-            dead_bytes = dead_bytes + (record.len() + SLOT_BYTES) as u64;
+            dead_bytes += (record.len() + SLOT_BYTES) as u64;
             continue;
         }
         *kept_bytes += cost(record.len(), change.key.len());
