@@ -4,17 +4,17 @@
 //! addresses of the examples exist, and every process ends with the shell. Commands come from `sh` blocks, and from the lines of
 //! `console` blocks that begin with `$`. The lines after such a command are its output, in which `...` matches anything.
 //!
-//! Comments in a page's source, which readers do not see, prepare the block that follows:
+//! Comments in a page's source, which readers do not see, add commands or concern the block that follows:
 //!
 //! | comment | effect |
 //! |---|---|
-//! | `<!-- run: COMMANDS -->` | runs these commands first; [`PRELUDE`] has functions for them |
+//! | `<!-- run: COMMANDS -->` | runs these commands at this place; [`PRELUDE`] has functions for them |
 //! | `<!-- background -->` | does not wait for the block's end |
 //! | `<!-- not run: REASON -->` | does not run the block |
 //!
 //! Each row of `docs/recovery.md` names its tests in `<!-- test: NAME... -->`, as the suite's output names them.
 //!
-//! Nothing is built: `cargo run --profile quick --no-default-features` starts the `urd` that was built with this test.
+//! Nothing is built: `target/release` and `target/quick` have the programs that were built with this test.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -35,7 +35,7 @@ for folder in /var/lib /var/log; do mkdir -p .$folder && mount --bind .$folder $
 mkdir target && ln -s "$programs" target/release
 cargo() {
     case "$*" in
-    "run --profile quick --no-default-features") urd ;;
+    "build --profile quick --no-default-features -p urd -p urdctl") ln -s release target/quick ;;
     "build --release --workspace --bins") ;;
     "build --release -p "*) [ -x "$programs/$4" ] ;;
     *) echo "this test has no substitute for: cargo $*"; return 1 ;;
@@ -56,14 +56,13 @@ stop() { kill $(pidof urd etcd); while pidof urd etcd; do sleep 0.05; done > /de
 trap 'status=$?; [ $status = 0 ] || { echo "line $at failed with exit code $status"; cat output-$at 2> /dev/null; }' EXIT
 "#;
 
-/// A code block, with the comments before it.
+/// A code block with the comments before it, or the commands of a comment `run`.
 #[derive(Debug, Default)]
 struct Block<'a> {
     /// Number of its first line in the page, from 1.
     line: usize,
     language: &'a str,
     text: Vec<&'a str>,
-    before: Vec<&'a str>,
     in_background: bool,
     is_left_out: bool,
 }
@@ -76,7 +75,12 @@ fn blocks(page: &str) -> Result<Vec<Block<'_>>, String> {
     while let Some((number, line)) = lines.next() {
         let comment = line.strip_prefix("<!-- ").and_then(|rest| rest.strip_suffix(" -->"));
         match comment.map(|comment| comment.split_once(": ").unwrap_or((comment, ""))) {
-            Some(("run", commands)) => next.before.push(commands),
+            Some(("run", commands)) => blocks.push(Block {
+                line: number + 1,
+                language: "sh",
+                text: vec![commands],
+                ..Block::default()
+            }),
             Some(("background", "")) => next.in_background = true,
             Some(("not run", reason)) if !reason.is_empty() => next.is_left_out = true,
             _ => {}
@@ -132,9 +136,6 @@ fn script(blocks: &[Block<'_>]) -> (String, Vec<Conversation>) {
     let mut script = PRELUDE.to_owned();
     let mut expected = Vec::new();
     for block in blocks {
-        for commands in &block.before {
-            writeln!(script, "at={}\n{commands}", block.line).expect("write to a string");
-        }
         if block.language == "console" {
             for conversation in conversations(block) {
                 let Conversation { line, command, .. } = &conversation;
@@ -306,6 +307,13 @@ fn commands_run_as_printed() {
         runs.into_iter().flat_map(|run| run.join().expect("a page's thread ends")).collect()
     });
     assert!(complaints.is_empty(), "{}", complaints.join("\n\n"));
+}
+
+#[test]
+fn comments_run_without_a_block() {
+    let page = "<!-- run: a -->\n<!-- not run: why -->\n```sh\nb\n```\n<!-- run: c -->\n";
+    let commands: Vec<&str> = blocks(page).unwrap().into_iter().flat_map(|it| it.text).collect();
+    assert_eq!(commands, ["a", "c"]);
 }
 
 #[test]
