@@ -168,7 +168,10 @@ impl<S: State> Work<'_, S> {
 
     fn change(&mut self, kind: EventType, kv: KeyValue) {
         let prev_kv = self.before(&kv.key);
-        let now = (kind == EventType::Put).then(|| kv.clone());
+        let now = match kind {
+            EventType::Put => Some(kv.clone()),
+            EventType::Delete => None,
+        };
         self.changed.insert(kv.key.clone(), now);
         self.events.push(Event { r#type: kind.into(), kv: Some(kv), prev_kv });
     }
@@ -200,7 +203,8 @@ impl<S: State> Work<'_, S> {
             }
         }
         self.change(EventType::Put, kv);
-        PutResponse { header: self.header(), prev_kv: previous.filter(|_| request.prev_kv) }
+        let prev_kv = if request.prev_kv { previous } else { None };
+        PutResponse { header: self.header(), prev_kv }
     }
 
     fn delete_range(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResponse {

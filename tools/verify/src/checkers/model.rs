@@ -120,7 +120,10 @@ impl Model {
             self.revision = revision_of(event);
             let Some(kv) = &event.kv else { continue };
             let before = self.find(&kv.key, self.revision).map_or(0, |before| before.lease);
-            let now = (event.r#type() == EventType::Put).then(|| kv.clone());
+            let now = match event.r#type() {
+                EventType::Put => Some(kv.clone()),
+                EventType::Delete => None,
+            };
             let lease = now.as_ref().map_or(0, |now| now.lease);
             self.move_lease(&kv.key, before, lease);
             let version = Version { revision: self.revision, kv: now };

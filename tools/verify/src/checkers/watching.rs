@@ -282,7 +282,8 @@ pub fn prev_kv_right(record: &WatchRecord, truth: &Truth<'_>) -> Result<(), Viol
             (None, _) => true,
         };
         if !right {
-            let (event, given) = (named(event), &event.prev_kv);
+            let given = &event.prev_kv;
+            let event = named(event);
             let what = format!("before the {event} stood {before:?}, and it says {given:?}");
             return Err(record.accuse(what));
         }

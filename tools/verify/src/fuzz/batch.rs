@@ -40,8 +40,9 @@ impl Target for BatchTarget {
     }
 
     fn mutate(&self, input: &mut Vec<u8>, other: &[u8], random: &mut Rng) {
-        let Some(mut requests) = parse(input).filter(|_| random.u8(..5) > 0) else {
-            return mutate::bytes(input, other, random);
+        let mut requests = match parse(input) {
+            Some(requests) if random.u8(..5) > 0 => requests,
+            _ => return mutate::bytes(input, other, random),
         };
         let others = parse(other).unwrap_or_default();
         if requests.is_empty() || random.u8(..4) == 0 {
@@ -115,7 +116,7 @@ fn parse(mut bytes: &[u8]) -> Option<Vec<RawCommand>> {
         requests.push((kind, message.to_vec()));
         bytes = rest;
     }
-    bytes.is_empty().then_some(requests)
+    if bytes.is_empty() { Some(requests) } else { None }
 }
 
 fn encode(requests: &[RawCommand]) -> Vec<u8> {

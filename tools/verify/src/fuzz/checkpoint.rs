@@ -55,11 +55,14 @@ fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
     }
     let mut outcome = Outcome::default();
     let mut warnings = Vec::new();
+    let states = if edits.can_forge() { None } else { Some(&set.states[..]) };
     match block_on(storage::read(&disk, &mut warnings)) {
         Err(error) => outcome.text(&error),
-        Ok(engine) => check(engine, (!edits.can_forge()).then_some(&set.states[..]), &mut outcome),
+        Ok(engine) => check(engine, states, &mut outcome),
     }
-    warnings.iter().for_each(|warning| outcome.text(warning));
+    for warning in &warnings {
+        outcome.text(warning);
+    }
     outcome
 }
 

@@ -73,13 +73,15 @@ fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
     if edits.fixes_checksums {
         files.iter_mut().filter_map(|file| file.bytes.get_mut(head..)).for_each(fix_checksums);
     }
-    let states = (!edits.can_forge()).then_some(&set.states[..]);
+    let states = if edits.can_forge() { None } else { Some(&set.states[..]) };
     if set.is_stream {
         block_on(state::install(&files, states.map(|states| states[1]), &mut outcome));
         return outcome;
     }
     let disk = MemoryDisk::new(512);
-    files.into_iter().for_each(|file| disk.put(&file.name, file.bytes));
+    for file in files {
+        disk.put(&file.name, file.bytes);
+    }
     match block_on(storage::read(&disk, &mut Vec::new())) {
         Err(storage::Failure::Damaged(damage)) => outcome.text(&damage.what),
         Err(error) => outcome.text(&error),
@@ -100,7 +102,11 @@ fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
 fn body_bytes(file: &[u8]) -> Option<usize> {
     let bytes = u64::from_le_bytes(*file.last_chunk::<TRAILER_BYTES>()?.first_chunk()?);
     let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes < file.len())?;
-    (bytes + 4 * bytes.div_ceil(PAGE_BYTES) + TRAILER_BYTES <= file.len()).then_some(bytes)
+    let checksum_bytes = 4 * bytes.div_ceil(PAGE_BYTES);
+    if bytes + checksum_bytes + TRAILER_BYTES > file.len() {
+        return None;
+    }
+    Some(bytes)
 }
 
 fn fix_checksums(file: &mut [u8]) {

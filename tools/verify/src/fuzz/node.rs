@@ -330,7 +330,8 @@ impl Log for Member {
 impl Leader for Member {
     fn request_lease(&self, request: LeaseRequest) -> oneshot::Receiver<LeaseResponse> {
         let (LeaseRequest::Renew(LeaseId(id)) | LeaseRequest::Remaining(LeaseId(id))) = request;
-        ready(Ok((id % 2 == 1).then_some(7)))
+        let ttl = if id % 2 == 1 { Some(7) } else { None };
+        ready(Ok(ttl))
     }
 
     fn choose_lease(&self) -> LeaseId {

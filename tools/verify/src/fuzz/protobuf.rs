@@ -32,8 +32,9 @@ pub fn message(message: &mut Vec<u8>, other: &[u8], random: &mut Rng) {
 }
 
 fn change(message: &mut Vec<u8>, other: &[u8], random: &mut Rng, depth: usize) {
-    let Some(mut fields) = parse(message).filter(|_| depth < DEPTH_MAX) else {
-        return mutate::bytes(message, other, random);
+    let mut fields = match parse(message) {
+        Some(fields) if depth < DEPTH_MAX => fields,
+        _ => return mutate::bytes(message, other, random),
     };
     match random.u8(..10) {
         0 => {

@@ -35,9 +35,11 @@ impl Target for Responses {
     }
 
     fn run(&self, input: &[u8]) -> Outcome {
-        let [whole, bytewise] = [input.len(), 1].map(|piece| {
+        let read = |piece| {
             block_on(Answer::read(&mut BufReader::with_capacity(piece, input), BODY_BYTES_MAX))
-        });
+        };
+        let whole = read(input.len());
+        let bytewise = read(1);
         assert_eq!(whole.as_ref().ok(), bytewise.as_ref().ok());
         let mut outcome = Outcome::default();
         outcome.result("read", &whole);

@@ -150,8 +150,8 @@ pub fn from_hex(text: &str) -> Option<Vec<u8>> {
         .map(|character| u8::try_from(character.to_digit(16)?).ok())
         .collect();
     let digits = digits?;
-    let (pairs, rest) = digits.as_chunks::<2>();
-    rest.is_empty().then(|| pairs.iter().map(|[high, low]| high << 4 | low).collect())
+    let (pairs, []) = digits.as_chunks::<2>() else { return None };
+    Some(pairs.iter().map(|[high, low]| high << 4 | low).collect())
 }
 
 /// The run of a thread, for the panic hook.

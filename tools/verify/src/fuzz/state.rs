@@ -65,7 +65,8 @@ fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
         fix_checksums(&mut chunks);
     }
     let mut outcome = Outcome::default();
-    block_on(install(&chunks, (!edits.can_forge()).then_some(set.state), &mut outcome));
+    let state = if edits.can_forge() { None } else { Some(set.state) };
+    block_on(install(&chunks, state, &mut outcome));
     outcome
 }
 

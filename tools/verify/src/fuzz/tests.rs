@@ -64,7 +64,10 @@ fn a_bug_is_found_and_can_be_reproduced() {
 #[test]
 fn the_same_seed_gives_the_same_result() {
     let toy = Toy { is_correct: true };
-    let [first, again, other] = [1, 1, 2].map(|seed| run(&toy, seed, executions(3000), Vec::new()));
+    let with_seed = |seed| run(&toy, seed, executions(3000), Vec::new());
+    let first = with_seed(1);
+    let again = with_seed(1);
+    let other = with_seed(2);
     assert_eq!((first.outcomes, first.corpus), (again.outcomes, again.corpus));
     assert_eq!(first.executions, 3000);
     assert!(first.findings.is_empty() && other.findings.is_empty());
@@ -94,7 +97,8 @@ fn check(name: &str, count: u64) {
     let outcomes: BTreeSet<String> = seeds
         .iter()
         .map(|seed| {
-            let [first, again] = [0, 1].map(|_| execute(&*target, 0, seed).expect("a valid input"));
+            let first = execute(&*target, 0, seed).expect("a valid input");
+            let again = execute(&*target, 0, seed).expect("a valid input");
             assert_eq!(first, again, "{name}: equal inputs have different outcomes");
             first.to_string()
         })

@@ -55,7 +55,10 @@ pub(super) fn user_of(client: u32) -> &'static str {
 /// The caller of a request, as the services find it by the user's credentials.
 pub(super) fn caller(view: &View, user: &str) -> Option<Caller> {
     let auth = view.auth();
-    auth.is_enabled().then(|| Caller { user: user.into(), revision: auth.revision() })
+    if !auth.is_enabled() {
+        return None;
+    }
+    Some(Caller { user: user.into(), revision: auth.revision() })
 }
 
 /// The next change by an administrator.
@@ -72,12 +75,13 @@ pub(super) fn change(view: &View, rng: &mut Rng) -> Option<Command> {
         let enable = || AuthRequest::Enable(AuthEnableRequest {});
         Some(if is_root { enable() } else { grant_role(ROOT, ROOT) })
     };
-    let request = if auth.is_enabled() {
-        (rng.u32(0..TICKS_A_CHANGE) == 0).then(|| any_change(rng))
-    } else {
-        missing()
-    };
-    request.map(Command::Auth)
+    if !auth.is_enabled() {
+        return missing().map(Command::Auth);
+    }
+    if rng.u32(0..TICKS_A_CHANGE) > 0 {
+        return None;
+    }
+    Some(Command::Auth(any_change(rng)))
 }
 
 fn any_change(rng: &mut Rng) -> AuthRequest {
@@ -189,7 +193,7 @@ impl Judge {
             return self.model.apply(caller, request);
         }
         let is_allowed = self.model.allows(caller, command);
-        self.deletions.record_request(self.next, command, caller, (&self.model, is_allowed));
+        self.deletions.record_request(self.next, command, caller, &self.model, is_allowed);
         if !is_allowed {
             self.forbidden.extend(values(command));
         }
@@ -232,7 +236,9 @@ impl Judge {
 
     /// A member has served or refused a read.
     pub(super) fn read(&mut self, member: u64, read: &Judged) -> Result<(), String> {
-        self.refused += u64::from(!read.is_answered);
+        if !read.is_answered {
+            self.refused += 1;
+        }
         let Some(model) = self.at(read.index) else { return Ok(()) };
         if model.may_read(read.user, &read.key, &read.range_end) == read.is_answered {
             return Ok(());

@@ -60,7 +60,8 @@ impl Admin {
     pub(super) fn step(
         &mut self,
         members: &mut BTreeMap<u64, Member>,
-        (now, patience): (Time, Time),
+        now: Time,
+        patience: Time,
         rng: &mut Rng,
     ) {
         if self.under_way.is_some_and(|until| now < until) {
@@ -123,7 +124,10 @@ impl Admin {
             }));
         }
         // A lone member has no successor.
-        let unwanted = self.unwanted.filter(|_| self.size > 1)?;
+        if self.size <= 1 {
+            return None;
+        }
+        let unwanted = self.unwanted?;
         if known.get(MemberId(unwanted)).is_none() {
             self.unwanted = None;
             return None;

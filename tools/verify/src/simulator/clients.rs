@@ -102,7 +102,7 @@ impl Clients {
         let id = self.next;
         self.next += 1;
         let keep_alive = rng.u32(0..20) == 0;
-        let lease = keep_alive.then(|| self.any_lease(rng)).flatten();
+        let lease = if keep_alive { self.any_lease(rng) } else { None };
         let (what, call) = match lease {
             Some(lease) => (What::KeepAlive(lease), Call::KeepAlive(lease)),
             None => {
@@ -171,8 +171,10 @@ impl Clients {
                 if let (Answer::Done(_), ClientRequest::LeaseGrant(grant)) = (&answer, &request) {
                     self.record_renewal(grant.id, begun)?;
                 }
-                self.refused_for_space += u64::from(answer.is_refused_for_space());
-                let ended = (answer != Answer::Unknown).then_some(now * 1000);
+                if answer.is_refused_for_space() {
+                    self.refused_for_space += 1;
+                }
+                let ended = if answer == Answer::Unknown { None } else { Some(now * 1000) };
                 let begun = begun * 1000;
                 let operation = Operation { client, begun, ended, request, answer };
                 self.newest = self.newest.max(operation.revision().unwrap_or(0));
@@ -213,7 +215,10 @@ impl Clients {
 
     fn any_lease(&self, rng: &mut Rng) -> Option<i64> {
         let ids: Vec<i64> = self.leases.keys().copied().rev().take(5).collect();
-        (!ids.is_empty()).then(|| ids[rng.usize(..ids.len())])
+        if ids.is_empty() {
+            return None;
+        }
+        Some(ids[rng.usize(..ids.len())])
     }
 
     fn request(&mut self, rng: &mut Rng) -> ClientRequest {

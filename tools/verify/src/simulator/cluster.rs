@@ -234,8 +234,8 @@ impl Cluster {
         let mut rng = self.rng.fork();
         let Some(process) = self.process(id) else { return Ok(()) };
         let passed = process.pass(&mut rng);
-        let leads = process.leads().then(|| process.driver().node().term().0);
-        if let Some(term) = leads {
+        if process.leads() {
+            let term = process.driver().node().term().0;
             self.truth.observe_leader(term, id)?;
         }
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
@@ -249,7 +249,7 @@ impl Cluster {
         self.schedule_results(results);
         match passed {
             Ok(next) => {
-                let soon = next.is_now.then_some(self.settings.disk_delay / 10 + 1);
+                let soon = if next.is_now { Some(self.settings.disk_delay / 10 + 1) } else { None };
                 let later = next.at.map(|at| at.saturating_duration_since(clock).as_micros());
                 let later = later.map(|delay| u64::try_from(delay).unwrap_or(u64::MAX).max(1));
                 if let Some(delay) = soon.into_iter().chain(later).min() {
@@ -309,7 +309,9 @@ impl Cluster {
             self.send_snapshot(message, view);
         }
         for (sent, is_taken) in verdicts {
-            self.states_taken += u64::from(is_taken);
+            if is_taken {
+                self.states_taken += 1;
+            }
             self.after(MILLISECOND, Event::Verdict { sent, to: id, is_taken });
         }
         for call in calls {
@@ -352,7 +354,8 @@ impl Cluster {
         for (call, reply) in results.replies {
             let delay = self.rng.u64(20..500);
             let is_lost = self.rng.u32(0..200) < self.settings.links.lost_replies;
-            self.after(delay, Event::Reply { call, reply: (!is_lost).then_some(reply) });
+            let reply = if is_lost { None } else { Some(reply) };
+            self.after(delay, Event::Reply { call, reply });
         }
     }
 
@@ -416,23 +419,24 @@ impl Cluster {
         // Members refuse each other if one's program is too old for the other.
         let is_refused = !program.talks_to(self.program(to));
         let is_bytewise = self.sites.acts(Site::Bytewise);
-        let process = self.process(to).filter(|_| !is_cut);
-        if let Some(process) = &process
-            && process.view.is_removed(MemberId(from))
-        {
+        let process = match self.process(to) {
+            Some(process) if !is_cut => process,
+            _ => {
+                self.drop_message(&message);
+                return Ok(());
+            }
+        };
+        if process.view.is_removed(MemberId(from)) {
             // As in the server, a learner does not report it.
             if !process.view.members().is_learner(MemberId(to)) {
                 self.after(MILLISECOND, Event::Refused { member: from });
             }
             return Ok(());
         }
-        let Some(process) = process.filter(|_| !is_refused) else {
-            if message.get_msg_type() == MessageType::MsgSnapshot {
-                let sent = Sent::by(&message);
-                self.after(MILLISECOND, Event::Verdict { sent, to, is_taken: false });
-            }
+        if is_refused {
+            self.drop_message(&message);
             return Ok(());
-        };
+        }
         let message = network::cross(&message, is_bytewise)?;
         let stepped = match state {
             Some(state) => {
@@ -444,6 +448,14 @@ impl Cluster {
         match stepped {
             Ok(()) => self.work(to),
             Err(end) => self.end(to, end),
+        }
+    }
+
+    /// A message does not reach its receiver. Only the sender of a snapshot is notified.
+    fn drop_message(&mut self, message: &Message) {
+        if message.get_msg_type() == MessageType::MsgSnapshot {
+            let sent = Sent::by(message);
+            self.after(MILLISECOND, Event::Verdict { sent, to: message.to, is_taken: false });
         }
     }
 
@@ -484,7 +496,9 @@ impl Cluster {
             && self.network.is_cut(from, id, self.now)
         {
             member.jobs.remove(&number);
-            member.process.iter_mut().for_each(Process::break_off);
+            if let Some(process) = &mut member.process {
+                process.break_off();
+            }
             return self.work(id);
         }
         if member.stalled_until > self.now {
@@ -672,8 +686,7 @@ impl Cluster {
     }
 
     fn administer(&mut self) -> Result<(), String> {
-        let times = (self.now, self.settings.patience);
-        self.admin.step(&mut self.members, times, &mut self.rng);
+        self.admin.step(&mut self.members, self.now, self.settings.patience, &mut self.rng);
         // An added member is set up as soon as a member knows of it.
         let processes = self.members.values().filter_map(|member| member.process.as_ref());
         let known: Vec<u64> =
@@ -717,7 +730,9 @@ impl Cluster {
         let required = programs.iter().map(|(_, program)| program.requires).max();
         for (id, program) in programs {
             if Some(program.understands) < required {
-                self.members.get_mut(&id).into_iter().for_each(|member| member.is_raised = true);
+                if let Some(member) = self.members.get_mut(&id) {
+                    member.is_raised = true;
+                }
                 self.lose(id, Loss::Kill);
             }
         }

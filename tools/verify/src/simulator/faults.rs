@@ -86,6 +86,9 @@ impl Faults {
 
     /// Time of the next fault.
     pub(super) fn next(&self, now: Time, rng: &mut Rng) -> Option<Time> {
-        (self.interval > 0).then(|| now + rng.u64(0..2 * self.interval))
+        if self.interval == 0 {
+            return None;
+        }
+        Some(now + rng.u64(0..2 * self.interval))
     }
 }

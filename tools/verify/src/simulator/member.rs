@@ -20,7 +20,7 @@ use urd_wal::{Log, Recovered};
 
 use super::damage::Damage;
 use super::job::Job;
-use super::process::{MemberDriver, Process};
+use super::process::{MemberDriver, Process, ProcessStart};
 use super::settings::{BLOCK, Canary, SEGMENT_BYTES_MIN, Settings, Time};
 use super::sites::{Site, Sites};
 use super::versions::choose;
@@ -137,10 +137,10 @@ impl Member {
 
     /// Ends the process.
     pub(super) fn lose(&mut self, loss: Loss, settings: &Settings, rng: &mut Rng) {
-        self.is_raised |= self.process.as_ref().is_some_and(Process::is_raised);
-        self.process
-            .take()
-            .inspect(|it| self.damage.known_end.set(it.driver().writer().log().durable_end()));
+        if let Some(process) = self.process.take() {
+            self.is_raised |= process.is_raised();
+            self.damage.known_end.set(process.driver().writer().log().durable_end());
+        }
         self.damage.repair = None;
         self.jobs.clear();
         self.life += 1;
@@ -148,7 +148,7 @@ impl Member {
         self.paused_until = 0;
         self.is_disk_bad = false;
         let loses_power = loss == Loss::Power || self.disk.crashed();
-        let before = self.has_lied.then(|| self.disk.copy());
+        let before = if self.has_lied { Some(self.disk.copy()) } else { None };
         self.disk = match loss {
             Loss::Kill if !self.disk.crashed() => self.disk.after_kill(rng.u64(..)),
             Loss::Kill | Loss::Power => {
@@ -158,7 +158,7 @@ impl Member {
         };
         self.set_up_disk(settings, rng);
         self.disk.set_lying(self.has_lied || settings.canary == Some(Canary::AckBeforeDurable));
-        if let Some(before) = before.filter(|_| loses_power) {
+        if loses_power && let Some(before) = before {
             self.has_lied = false;
             self.is_in_doubt = true;
             self.disk.set_lying(false);
@@ -211,11 +211,15 @@ impl Member {
             Some(Ok((driver, entries))) => {
                 let is_newest =
                     self.is_raised || settings.users || settings.faults.outage.is_some();
-                let program = choose(self.id, self.life, is_newest, settings.seed);
-                let program = (program, now);
-                let files = self.disk.clone();
-                let shared = (settings, &self.sites);
-                match Process::new(self.id, shared, (driver, entries), files, program, rng) {
+                let start = ProcessStart {
+                    id: self.id,
+                    settings,
+                    sites: &self.sites,
+                    disk: self.disk.clone(),
+                    understands: choose(self.id, self.life, is_newest, settings.seed),
+                    now,
+                };
+                match Process::new(start, driver, entries, rng) {
                     Ok(process) => {
                         self.is_in_doubt = false;
                         self.process = Some(process);

@@ -94,15 +94,25 @@ struct Itself {
     changes: Rng,
 }
 
+/// The surroundings in which a process starts.
+pub(super) struct ProcessStart<'a> {
+    pub(super) id: u64,
+    pub(super) settings: &'a Rc<Settings>,
+    pub(super) sites: &'a Rc<Sites>,
+    pub(super) disk: MemoryDisk,
+    /// The highest cluster version of its program.
+    pub(super) understands: Version,
+    pub(super) now: Instant,
+}
+
 impl Process {
     pub(super) fn new(
-        id: u64,
-        (settings, sites): (&Rc<Settings>, &Rc<Sites>),
-        (mut driver, entries): (MemberDriver, AppliedEntries),
-        disk: MemoryDisk,
-        (understands, now): (Version, Instant),
+        start: ProcessStart<'_>,
+        mut driver: MemberDriver,
+        entries: AppliedEntries,
         rng: &mut Rng,
     ) -> Result<Self, End> {
+        let ProcessStart { id, settings, sites, disk, understands, now } = start;
         let splits_responses = sites.acts(Site::Fragments);
         let mut hub = Hub::new(if splits_responses { 1 } else { usize::MAX });
         if sites.acts(Site::SmallOutbox) {
@@ -122,7 +132,7 @@ impl Process {
             unapplied_marks: driver.unapplied_marks(),
         };
         let view = published.view.clone();
-        let world = SimulatedWorld::new(settings, sites, published, (rng.u64(..), now));
+        let world = SimulatedWorld::new(settings, sites, published, rng.u64(..), now);
         let defragmentations = Arc::<Requests>::default();
         let of_member = member_settings(id, settings, sites, understands, rng.usize(1..=6));
         let shards = Shards::new(id, settings, of_member.shards, now);
@@ -199,7 +209,7 @@ impl Process {
     /// A user's call arrives.
     pub(super) fn call(&mut self, id: CallId, user: &'static str, call: Call) {
         let published = self.world().published();
-        self.shards.call(&published, (id, user, call));
+        self.shards.call(&published, id, user, call);
     }
 
     pub(super) fn change_members(&mut self, command: &Command) {
@@ -260,7 +270,7 @@ impl Process {
     pub(super) fn pass(&mut self, rng: &mut Rng) -> Result<Next, End> {
         self.world().begin_pass();
         self.shards.publish_name(&self.world().published());
-        let next_revision = (!self.hub.is_empty()).then(|| self.hub.next());
+        let next_revision = if self.hub.is_empty() { None } else { Some(self.hub.next()) };
         self.world().watched_from.set(next_revision);
         let events = std::mem::take(&mut self.events);
         let now = self.world().now.get();

@@ -88,7 +88,9 @@ impl Shards {
     pub(super) fn call(
         &mut self,
         published: &Published,
-        (id, user, call): (CallId, &'static str, Call),
+        id: CallId,
+        user: &'static str,
+        call: Call,
     ) {
         let nth = id as usize % self.shards.len();
         match call {
@@ -139,7 +141,9 @@ impl Shards {
             || self.now,
             (0, owner),
             |batch| {
-                caller.inspect(|caller| batch.append_caller(caller));
+                if let Some(caller) = &caller {
+                    batch.append_caller(caller);
+                }
                 batch.append_command(command);
             },
         );

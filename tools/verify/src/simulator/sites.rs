@@ -66,11 +66,14 @@ pub(super) fn draw(rng: &mut Rng) -> Odds {
     if rng.bool() {
         return Odds::new();
     }
-    let drawn = ALL.iter().filter_map(|(site, most)| {
-        let odds = rng.u32(1..=*most);
-        rng.bool().then_some((*site, odds))
-    });
-    drawn.collect()
+    let mut drawn = Odds::new();
+    for &(site, most) in ALL {
+        let odds = rng.u32(1..=most);
+        if rng.bool() {
+            drawn.insert(site, odds);
+        }
+    }
+    drawn
 }
 
 /// All sites, with half of their highest odds.

@@ -71,7 +71,7 @@ impl Traffic {
             refresh: rng.u8(..8) == 0,
             prev_value: if compares { rng.u8(..3).to_string().into() } else { "".into() },
             prev_index: 0,
-            expiration: expires.then(|| unix + rng.i64(0..2 * SECOND)),
+            expiration: if expires { Some(unix + rng.i64(0..2 * SECOND)) } else { None },
             now: unix,
             history: self.history,
             auth: false,

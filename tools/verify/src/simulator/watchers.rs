@@ -138,7 +138,7 @@ impl Watcher {
     }
 
     fn open(&mut self, member: u64, life: u64, process: &mut Process, rng: &mut Rng) {
-        let resumed_from = self.resumes.then_some(self.last_revision);
+        let resumed_from = if self.resumes { Some(self.last_revision) } else { None };
         let start_revision = match resumed_from {
             Some(last_revision) => last_revision + 1,
             None => self.request.start_revision * rng.i64(0..2),

@@ -138,7 +138,8 @@ impl SimulatedWorld {
         settings: &Rc<Settings>,
         sites: &Rc<Sites>,
         published: Published,
-        (seed, now): (u64, Instant),
+        seed: u64,
+        now: Instant,
     ) -> Self {
         let views = vec![published.view.clone()];
         Self {
@@ -316,10 +317,12 @@ impl World for SimulatedWorld {
         let (version, last_message) = *self.peers.borrow().versions.get(&member.0)?;
         let silence = self.now.get().duration_since(last_message);
         let ticks = 2 * self.settings.election_ticks as u64;
-        let is_connected = silence < Duration::from_micros(ticks * self.settings.tick);
+        if silence >= Duration::from_micros(ticks * self.settings.tick) {
+            return None;
+        }
         let age = Duration::from_secs(10);
         let last_pong = self.peers.borrow().pongs.get(&member.0).copied();
-        is_connected.then_some(Connection {
+        Some(Connection {
             age,
             understands: Some(version),
             priority: self.settings.priority(member.0),

@@ -13,7 +13,7 @@ use urd_tools::lab::disk;
 use crate::harness::{
     Client, Cluster, FEW_ENTRIES, Launch, MANY_PUTS, Program, READY_TIMEOUT, SETTLE_TIMEOUT,
     assert_logged, built, get_request, http, incompressible, only_urd, put_request,
-    scratch_directory, small_disk, wait_for,
+    scratch_directory, small_disk, wait_until,
 };
 use crate::urdutl;
 
@@ -95,9 +95,9 @@ impl Archive {
     }
 
     fn wait_for(&self, revision: i64) {
-        wait_for("the archive to have a revision", SETTLE_TIMEOUT, || {
+        wait_until("the archive to have a revision", SETTLE_TIMEOUT, || {
             let spans = if self.directory.exists() { self.list() } else { Vec::new() };
-            spans.last().is_some_and(|(_, last)| *last >= revision).then_some(())
+            spans.last().is_some_and(|(_, last)| *last >= revision)
         });
     }
 }
@@ -292,8 +292,8 @@ async fn a_full_archive_disk_does_not_stop_puts() {
     disk::free(disk.path()).expect("remove the ballast");
     let last = client.put(put_request("after", b"1")).await.expect("put");
     archive.wait_for(last.header.expect("every answer has a header").revision);
-    wait_for("the failure to end", SETTLE_TIMEOUT, || {
-        (http::metric(&server.endpoint(), "urd_archive_failing") == 0.0).then_some(())
+    wait_until("the failure to end", SETTLE_TIMEOUT, || {
+        http::metric(&server.endpoint(), "urd_archive_failing") == 0.0
     });
     server.assert_running("a full archive disk");
     drop(server);
@@ -341,8 +341,8 @@ async fn a_follower_continues_its_archive_after_a_snapshot() {
     if another != follower {
         cluster.kill(&another);
         cluster.launch_with(&another, &more);
-        wait_for("a member to refuse", READY_TIMEOUT, || {
-            cluster.log(&another).contains("choose an empty --archive-dir for it").then_some(())
+        wait_until("a member to refuse", READY_TIMEOUT, || {
+            cluster.log(&another).contains("choose an empty --archive-dir for it")
         });
     }
 }

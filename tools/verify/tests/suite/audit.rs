@@ -8,6 +8,7 @@ use urd_proto::etcdserverpb as pb;
 
 use crate::harness::{
     Client, Launch, Program, READY_TIMEOUT, get_request, http, only_urd, put_request, wait_for,
+    wait_until,
 };
 
 const SECRET: &str = "a value that no log may show";
@@ -74,8 +75,8 @@ async fn changes_through_each_api_are_logged_without_values() {
     for secret in [SECRET, "a+value", "YSB2YWx1"] {
         assert!(!text.contains(secret), "{secret}: {text}");
     }
-    wait_for("the lines to be counted", READY_TIMEOUT, || {
-        (http::metric(&endpoint, "urd_audit_lines_total") >= 5.0).then_some(())
+    wait_until("the lines to be counted", READY_TIMEOUT, || {
+        http::metric(&endpoint, "urd_audit_lines_total") >= 5.0
     });
     assert_eq!(http::metric(&endpoint, "urd_audit_lines_lost_total"), 0.0);
 }

@@ -91,6 +91,11 @@ impl Page {
     }
 }
 
+/// Reads a member's metrics until they meet the condition.
+fn wait_for_page(what: &str, endpoint: &str, condition: impl Fn(&Page) -> bool) -> Page {
+    wait_for(what, READY_TIMEOUT, || Some(Page::of(endpoint)).filter(&condition))
+}
+
 /// A metric in an expression of etcd's mixin: name, type, required labels, and the labels that select a series.
 type Read =
     (&'static str, &'static str, &'static [&'static str], &'static [(&'static str, &'static str)]);
@@ -160,10 +165,8 @@ async fn etcds_alerts_and_dashboards_find_their_metrics() {
     }
     // Traffic between members is counted once a second, and a follower applies a put after the leader.
     let rtt = "etcd_network_peer_round_trip_time_seconds_count";
-    let page = wait_for("a round trip and both puts", READY_TIMEOUT, || {
-        let page = Page::of(&endpoint);
-        let is_counted = page.sum(rtt, &[]) > 0.0 && page.sum("etcd_mvcc_put_total", &[]) >= 2.0;
-        is_counted.then_some(page)
+    let page = wait_for_page("a round trip and both puts", &endpoint, |page| {
+        page.sum(rtt, &[]) > 0.0 && page.sum("etcd_mvcc_put_total", &[]) >= 2.0
     });
     for (name, kind, labels, selected) in MIXIN {
         assert_eq!(page.types.get(*name).map(String::as_str), Some(*kind), "{name}");
@@ -262,10 +265,9 @@ async fn counts_have_the_meaning_of_etcds() {
     // Watchers of other shards are counted after a moment.
     let watcher =
         ["watcher_total", "watch_stream_total"].map(|it| format!("etcd_debugging_mvcc_{it}"));
-    wait_for("a watcher to be counted", READY_TIMEOUT, || {
-        let page = Page::of(&endpoint);
+    wait_for_page("a watcher to be counted", &endpoint, |page| {
         let is_there = watcher.iter().all(|name| page.sum(name, &[]) == 1.0);
-        (is_there && page.sum("etcd_debugging_mvcc_events_total", &[]) == 50.0).then_some(())
+        is_there && page.sum("etcd_debugging_mvcc_events_total", &[]) == 50.0
     });
     drop((watch, requests, client));
     let ended = async {
@@ -381,10 +383,9 @@ async fn each_put_spends_its_time_in_stages() {
             client.put(put_request("stages", &[number])).await.expect("put");
         }
         let took = begun.elapsed().as_secs_f64();
-        let after = wait_for("the last answer to be counted", READY_TIMEOUT, || {
-            let page = Page::of(&endpoint);
-            let counted = stage(&page, "count", "answer") - stage(&before, "count", "answer");
-            (counted >= f64::from(PUTS)).then_some(page)
+        let after = wait_for_page("the last answer to be counted", &endpoint, |page| {
+            let counted = stage(page, "count", "answer") - stage(&before, "count", "answer");
+            counted >= f64::from(PUTS)
         });
         let passed = |end, name| stage(&after, end, name) - stage(&before, end, name);
         for name in stages {
@@ -437,10 +438,8 @@ async fn etcds_alerts_and_dashboards_read_the_values_of_etcd() {
         }
         client.put(put_request("", b"no key")).await.expect_err("a put without a key");
         // Shards add the bytes of their connections now and then.
-        let page = wait_for("the bytes to be counted", READY_TIMEOUT, || {
-            let page = Page::of(&endpoint);
-            let sent = page.sum("etcd_network_client_grpc_sent_bytes_total", &[]);
-            (sent >= 20_000.0).then_some(page)
+        let page = wait_for_page("the bytes to be counted", &endpoint, |page| {
+            page.sum("etcd_network_client_grpc_sent_bytes_total", &[]) >= 20_000.0
         });
         pages.push(page);
     }
@@ -476,8 +475,8 @@ async fn etcds_alerts_and_dashboards_read_the_values_of_etcd() {
     }
     for page in &pages {
         let value = |name: &str| page.sum(name, &[]);
-        let [committed, applied] =
-            ["committed", "applied"].map(|it| value(&format!("etcd_server_proposals_{it}_total")));
+        let committed = value("etcd_server_proposals_committed_total");
+        let applied = value("etcd_server_proposals_applied_total");
         assert!(committed >= 20.0 && applied == committed, "{committed} {applied}");
         assert!(value("etcd_disk_wal_fsync_duration_seconds_count") >= 20.0);
         assert!(value("etcd_disk_backend_commit_duration_seconds_count") > 0.0);
@@ -485,8 +484,8 @@ async fn etcds_alerts_and_dashboards_read_the_values_of_etcd() {
     }
     // Not with etcd: it reads the two sizes at different times, and a commit in between makes them disagree.
     if !subject_is_etcd() {
-        let [in_use, all] = ["in_use_in_bytes", "in_bytes"]
-            .map(|it| subject.sum(&format!("etcd_mvcc_db_total_size_{it}"), &[]));
+        let in_use = subject.sum("etcd_mvcc_db_total_size_in_use_in_bytes", &[]);
+        let all = subject.sum("etcd_mvcc_db_total_size_in_bytes", &[]);
         assert!(in_use > 0.0 && in_use <= all, "{in_use} of {all}");
     }
 }

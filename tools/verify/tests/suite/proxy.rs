@@ -16,7 +16,7 @@ use crate::etcdctl::compare_at;
 use crate::harness::names::{Record, with_names};
 use crate::harness::{
     Client, Cluster, Launch, Program, READY_TIMEOUT, Server, get_request, http, ports, put_request,
-    scratch_directory, wait_for,
+    scratch_directory, wait_until,
 };
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
@@ -44,9 +44,8 @@ impl Proxy {
         server::log_to(&mut proxy, &directory.path().join("log")).expect("open a file of ours");
         let child = Child::spawn(&mut proxy).expect("start a proxy");
         let proxy = Proxy { _child: child, port, directory };
-        wait_for("the proxy", READY_TIMEOUT, || {
-            let health = http::get(&proxy.endpoint(), "/health").ok()?;
-            (health.status == 200).then_some(())
+        wait_until("the proxy", READY_TIMEOUT, || {
+            http::get(&proxy.endpoint(), "/health").is_ok_and(|health| health.status == 200)
         });
         proxy
     }

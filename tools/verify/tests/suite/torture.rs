@@ -5,6 +5,7 @@ use std::process::Command;
 
 use crate::harness::{
     Program, READY_TIMEOUT, has_loop_devices, has_namespaces, is_built, only_urd, try_wait_for,
+    try_wait_until,
 };
 
 /// Whether `torture` can run here. If not, reports the test as ignored. As root it makes namespaces, without root it needs none.
@@ -90,13 +91,11 @@ fn an_interrupted_run_cleans_up() {
     let directory = line.split('\0').skip_while(|word| *word != "--directory").nth(1);
     let directory = directory.expect("the directory is given").to_owned();
     let members = || processes().filter(|(_, line)| line.contains(&directory)).count();
-    let running = try_wait_for(READY_TIMEOUT, || {
-        // The inner run and three members.
-        (members() >= 4).then_some(())
-    });
+    // The inner run and three members.
+    let are_running = try_wait_until(READY_TIMEOUT, || members() >= 4);
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("signal our child");
     child.wait().expect("wait for our child");
-    assert!(running.is_some(), "the members did not come up");
+    assert!(are_running, "the members did not come up");
     assert_eq!(members(), 0, "processes are left");
     let namespaces = std::fs::read_dir("/run/netns").into_iter().flatten().flatten();
     let own = format!("urd-torture-{}-", child.id());

@@ -12,7 +12,7 @@ use urd_proto::etcdserverpb as pb;
 
 use crate::harness::{
     Client, Launch, Program, READY_TIMEOUT, Server, assert_logged, http, only_urd, ports,
-    put_request, wait_for,
+    put_request, wait_until,
 };
 
 /// The parts of OpenTelemetry's messages that the tests look at, numbered as there.
@@ -224,8 +224,8 @@ async fn an_absent_collector_costs_nothing_but_spans() {
     }
     assert!(begun.elapsed() < READY_TIMEOUT);
     let endpoint = server.endpoint();
-    wait_for("lost spans", READY_TIMEOUT, || {
-        (http::metric(&endpoint, "urd_traces_spans_lost_total") >= 512.0).then_some(())
+    wait_until("lost spans", READY_TIMEOUT, || {
+        http::metric(&endpoint, "urd_traces_spans_lost_total") >= 512.0
     });
     assert_eq!(http::metric(&endpoint, "urd_traces_spans_exported_total"), 0.0);
     assert_logged("spans are lost", || server.log());

@@ -12,7 +12,7 @@ use urd_proto::etcdserverpb as pb;
 use crate::harness::grpc::put_request;
 use crate::harness::{
     Client, Launch, Program, READY_TIMEOUT, Server, built, only_urd, ports, process, store_files,
-    wait_for,
+    wait_for, wait_until,
 };
 
 const PAGE_BYTES: u64 = 4096;
@@ -330,9 +330,11 @@ async fn damage_in_the_log_is_named() {
     // A value with later writes after it: it was acknowledged.
     let needle = format!("value {}", PUTS - 5).into_bytes();
     let log = files(&data.join("member/wal"));
-    let place = log.iter().find_map(|(path, bytes)| {
+    let mut segments =
+        log.iter().filter(|(path, _)| path.extension().is_some_and(|it| it == "segment"));
+    let place = segments.find_map(|(path, bytes)| {
         let at = memchr::memmem::find(bytes, &needle)?;
-        path.extension().is_some_and(|it| it == "segment").then_some((path, at as u64))
+        Some((path, at as u64))
     });
     let (path, at) = place.expect("the value is in the log");
     flip_bit(path, at);
@@ -368,9 +370,7 @@ async fn a_missing_checkpoint_is_reported() {
     for nth in 0..PUTS {
         client.put(put_request(&format!("more{nth}"), b"1")).await.expect("put");
     }
-    wait_for("the log to be trimmed", READY_TIMEOUT, || {
-        before.iter().all(|path| !path.exists()).then_some(())
-    });
+    wait_until("the log to be trimmed", READY_TIMEOUT, || before.iter().all(|path| !path.exists()));
     server.kill();
     well(&["check"], &data);
     std::fs::write(data.join("member/snap/urd/tree/checkpoint"), b"")

@@ -250,7 +250,12 @@ impl Generator {
                     0 => self.random.i64(0..self.revision + 5),
                     _ => 0,
                 };
-                let filters = (0..2).filter(|_| self.random.u8(..5) == 0).collect();
+                let mut filters = Vec::new();
+                for filter in 0..2 {
+                    if self.random.u8(..5) == 0 {
+                        filters.push(filter);
+                    }
+                }
                 Action::Watch(RequestUnion::CreateRequest(pb::WatchCreateRequest {
                     key: if self.random.u8(..10) == 0 { Vec::new() } else { key }.into(),
                     range_end,

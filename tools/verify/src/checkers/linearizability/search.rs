@@ -216,7 +216,9 @@ impl Order<'_> {
             if wrote {
                 after.newest = revision;
             }
-            same_but_for_names(executed.response, response.clone()).then_some(())?;
+            if !same_but_for_names(executed.response, response.clone()) {
+                return None;
+            }
         }
         Some(after)
     }

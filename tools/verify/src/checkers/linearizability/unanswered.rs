@@ -114,8 +114,12 @@ fn makes(operation: &Operation, revision: i64, events: &[Event], model: &Model) 
     {
         return false;
     }
-    let executed = request.may_write().then(|| model.execute_at(revision - 1, request).ok());
-    executed.flatten().is_some_and(|executed| same_events(&executed.events, events))
+    if !request.may_write() {
+        return false;
+    }
+    model
+        .execute_at(revision - 1, request)
+        .is_ok_and(|executed| same_events(&executed.events, events))
 }
 
 /// Whether events are equal. Previous values are compared only if both have them, as a watch may omit them.

@@ -57,6 +57,13 @@ impl Case {
         order.into_iter().find_map(|nth| Some((nth, wanted(case, nth, &case.operations[nth])?)))
     }
 
+    /// The position of a random operation that is wanted.
+    fn pick_position(&mut self, is_wanted: impl Fn(&Operation) -> bool) -> Option<usize> {
+        let mut order: Vec<usize> = (0..self.operations.len()).collect();
+        self.rng.shuffle(&mut order);
+        order.into_iter().find(|nth| is_wanted(&self.operations[*nth]))
+    }
+
     /// An acknowledged put that the last read of its key returns, with its key and revision.
     fn pick_last_put(&mut self) -> Option<(usize, Bytes, i64)> {
         let picked = self.pick(|case, _, operation| {
@@ -67,7 +74,7 @@ impl Case {
             };
             let later = case.timeline.since(revision + 1).flat_map(|(_, events)| events);
             let is_last = !later.into_iter().any(|event| key_of(event) == put.key);
-            is_last.then(|| (put.key.clone(), revision))
+            if is_last { Some((put.key.clone(), revision)) } else { None }
         });
         picked.map(|(nth, (key, revision))| (nth, key, revision))
     }
@@ -137,7 +144,7 @@ fn stale_reads_are_found() {
                 let before = put.key == range.key && write.ended? < read.begun;
                 let old = case.model.execute_at(revision - 1, &read.request).ok()?;
                 let held = matches!(&old.response, Response::Range(old) if !old.kvs.is_empty());
-                (before && held).then_some(old.response)
+                if before && held { Some(old.response) } else { None }
             })
         });
         let Some((nth, old)) = picked else { return false };
@@ -240,7 +247,8 @@ fn real_time_inversions_are_found() {
         let early = case.operations[one].clone();
         let late = case.operations[other].clone();
         for (nth, times) in [(one, late), (other, early)] {
-            (case.operations[nth].begun, case.operations[nth].ended) = (times.begun, times.ended);
+            case.operations[nth].begun = times.begun;
+            case.operations[nth].ended = times.ended;
         }
         true
     });
@@ -312,12 +320,12 @@ fn serializable_reads_of_the_future_are_found() {
                 && operation.response().is_some_and(Response::says_it_wrote)
         });
         let Some(begun) = maker.map(|maker| maker.begun) else { return false };
-        let picked = case.pick(|_, _, read| {
+        let picked = case.pick_position(|read| {
             let early = read.ended.is_some_and(|ended| ended < begun);
             let done = read.response().is_some();
-            (early && done && read.request.is_serializable()).then_some(())
+            early && done && read.request.is_serializable()
         });
-        let Some((nth, ())) = picked else { return false };
+        let Some(nth) = picked else { return false };
         let Ok(executed) = case.model.execute(&case.operations[nth].request) else { return false };
         case.operations[nth].answer = Answer::Done(executed.response);
         true
@@ -345,13 +353,13 @@ fn serializable_reads_may_be_old_but_not_wrong() {
     }
     assert!(old > 100, "only {old}");
     check_objects("the answer is wrong", |case| {
-        let picked = case.pick(|_, _, read| match (&read.request, read.response()?) {
-            (ClientRequest::Range(range), Response::Range(response)) if range.serializable => {
-                (!response.kvs.is_empty()).then_some(())
+        let picked = case.pick_position(|read| match (&read.request, read.response()) {
+            (ClientRequest::Range(range), Some(Response::Range(response))) => {
+                range.serializable && !response.kvs.is_empty()
             }
-            _ => None,
+            _ => false,
         });
-        let Some((nth, ())) = picked else { return false };
+        let Some(nth) = picked else { return false };
         if let Answer::Done(Response::Range(response)) = &mut case.operations[nth].answer {
             response.kvs[0].version += 1;
         }
@@ -362,11 +370,11 @@ fn serializable_reads_may_be_old_but_not_wrong() {
 #[test]
 fn revisions_without_a_write_are_found() {
     check_objects("was made by nobody", |case| {
-        let picked = case.pick(|_, _, operation| {
+        let picked = case.pick_position(|operation| {
             let plain = matches!(&operation.request, ClientRequest::Put(put) if put.lease == 0);
-            (plain && operation.revision().is_some()).then_some(())
+            plain && operation.revision().is_some()
         });
-        let Some((nth, ())) = picked else { return false };
+        let Some(nth) = picked else { return false };
         case.operations.remove(nth);
         true
     });

@@ -37,7 +37,9 @@ fn served(timeline: &Timeline, mut record: WatchRecord, rng: &mut Rng) -> WatchR
                 && !record.filters.contains(&filter(event))
         });
         events.extend(wanted.cloned().map(|mut event| {
-            event.prev_kv = event.prev_kv.filter(|_| record.prev_kv);
+            if !record.prev_kv {
+                event.prev_kv = None;
+            }
             event
         }));
         if rng.u32(..4) == 0 && !events.is_empty() {
@@ -77,7 +79,7 @@ fn valid_watches_pass() {
                 start_revision,
                 prev_kv: rng.bool(),
                 filters: filters[..rng.usize(..2)].to_vec(),
-                resumed_from: Some(start_revision - 1).filter(|_| rng.bool()),
+                resumed_from: if rng.bool() { Some(start_revision - 1) } else { None },
                 ..WatchRecord::default()
             },
             &mut rng,

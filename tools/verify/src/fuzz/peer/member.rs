@@ -177,7 +177,7 @@ impl Member {
         store.apply(index, term, &Batch::default());
         store.publish();
         // The log shard also waits for its writes first.
-        while self.finish_write(true) {}
+        while self.finish_write() {}
         if !self.driver.node().wants_snapshot(&message) {
             outcome.once("not-wanted");
             let stepped = self.driver.step(message);
@@ -198,7 +198,7 @@ impl Member {
             }
             match self.driver.advance() {
                 Ok(Some(output)) => self.carry_out(output),
-                Ok(None) if self.finish_write(!self.holds_writes) => {}
+                Ok(None) if !self.holds_writes && self.finish_write() => {}
                 Ok(None) => {
                     self.driver.publish();
                     return Ok(());
@@ -209,8 +209,8 @@ impl Member {
         panic!("the driver is in an endless loop");
     }
 
-    fn finish_write(&mut self, may: bool) -> bool {
-        let Some(write) = self.writes.pop_front_if(|_| may) else { return false };
+    fn finish_write(&mut self) -> bool {
+        let Some(write) = self.writes.pop_front() else { return false };
         let completed = block_on(write.done).expect("a disk that works");
         self.sent.extend(self.driver.write_completed(completed));
         true

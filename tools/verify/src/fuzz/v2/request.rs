@@ -230,8 +230,10 @@ mod tests {
         let mut random = Rng::with_seed(1);
         let mut paths = std::collections::BTreeSet::new();
         for _ in 0..2000 {
-            let [mut request, other] = [0, 1]
-                .map(|_| RequestParts::parse(&super::super::seeds::request(&mut random)).unwrap());
+            let mut draw =
+                || RequestParts::parse(&super::super::seeds::request(&mut random)).unwrap();
+            let mut request = draw();
+            let other = draw();
             request.change(&other, &mut random);
             assert!(RequestParts::parse(&request.encode()).is_some(), "{request:?}");
             paths.insert(request.path);

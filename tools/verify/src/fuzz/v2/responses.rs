@@ -125,7 +125,9 @@ impl Reader {
                         break;
                     }
                     let body: Vec<u8> = self.unread.drain(..length).collect();
-                    received.extend((!body.is_empty()).then_some(Received::Piece(body)));
+                    if !body.is_empty() {
+                        received.push(Received::Piece(body));
+                    }
                     self.length = None;
                     received.push(Received::End);
                 }
@@ -140,7 +142,9 @@ impl Reader {
                 }
                 Some(Length::Endless) => {
                     let piece = std::mem::take(&mut self.unread);
-                    received.extend((!piece.is_empty()).then_some(Received::Piece(piece)));
+                    if !piece.is_empty() {
+                        received.push(Received::Piece(piece));
+                    }
                     break;
                 }
             }

@@ -77,7 +77,8 @@ impl Deletions {
         index: u64,
         command: &Command,
         caller: Option<&Caller>,
-        (model, is_allowed): (&Model, bool),
+        model: &Model,
+        is_allowed: bool,
     ) {
         let mut ranges = Vec::new();
         match command {
@@ -167,7 +168,7 @@ mod tests {
         let caller = caller.map(|user| Caller { user: user.into(), revision: 1 });
         let is_allowed = model.allows(caller.as_ref(), command);
         deletions.published(4, 9);
-        deletions.record_request(5, command, caller.as_ref(), (&model, is_allowed));
+        deletions.record_request(5, command, caller.as_ref(), &model, is_allowed);
         deletions.published(5, 10);
         let kv = |lease| KeyValue { key: key.into(), lease, ..KeyValue::default() };
         let r#type = EventType::Delete.into();

@@ -59,46 +59,51 @@ impl Model {
             self.is_enabled |= self.is_root(ROOT);
             return;
         }
-        self.revision += u64::from(self.change(request).is_some());
+        if self.change(request) {
+            self.revision += 1;
+        }
     }
 
-    /// `None` if nothing changes.
-    fn change(&mut self, request: &AuthRequest) -> Option<()> {
+    /// Returns whether the request counts as a change.
+    fn change(&mut self, request: &AuthRequest) -> bool {
         match request {
-            AuthRequest::UserAdd(it) => {
-                let is_new = !self.users.contains_key(&it.name);
-                is_new.then(|| _ = self.users.insert(it.name.clone(), BTreeSet::new()))
+            AuthRequest::UserAdd(it) if !self.users.contains_key(&it.name) => {
+                self.users.insert(it.name.clone(), BTreeSet::new());
+                true
             }
-            AuthRequest::UserDelete(it) => self.users.remove(&it.name).map(drop),
+            AuthRequest::UserDelete(it) => self.users.remove(&it.name).is_some(),
             AuthRequest::UserGrantRole(it) => {
+                let Some(roles) = self.users.get_mut(&it.user) else { return false };
                 let exists = it.role == ROOT || self.roles.contains_key(&it.role);
-                let roles = self.users.get_mut(&it.user).filter(|_| exists)?;
-                roles.insert(it.role.clone()).then_some(())
+                exists && roles.insert(it.role.clone())
             }
             AuthRequest::UserRevokeRole(it) => {
-                self.users.get_mut(&it.name)?.remove(&it.role).then_some(())
+                let Some(roles) = self.users.get_mut(&it.name) else { return false };
+                roles.remove(&it.role)
             }
-            AuthRequest::RoleAdd(it) => {
-                let is_new = !self.roles.contains_key(&it.name);
-                is_new.then(|| _ = self.roles.insert(it.name.clone(), BTreeMap::new()))
+            AuthRequest::RoleAdd(it) if !self.roles.contains_key(&it.name) => {
+                self.roles.insert(it.name.clone(), BTreeMap::new());
+                true
             }
-            AuthRequest::RoleDelete(it) => {
-                self.roles.remove(&it.role)?;
-                self.users.values_mut().for_each(|roles| _ = roles.remove(&it.role));
-                Some(())
+            AuthRequest::RoleDelete(it) if self.roles.contains_key(&it.role) => {
+                self.roles.remove(&it.role);
+                for roles in self.users.values_mut() {
+                    roles.remove(&it.role);
+                }
+                true
             }
             AuthRequest::RoleGrantPermission(it) => {
-                let permissions = self.roles.get_mut(&it.name)?;
-                let granted = it.perm.as_ref()?;
+                let Some(permissions) = self.roles.get_mut(&it.name) else { return false };
+                let Some(granted) = &it.perm else { return false };
                 let range = (granted.key.clone(), granted.range_end.clone());
                 permissions.insert(range, granted.perm_type);
-                Some(())
+                true
             }
             AuthRequest::RoleRevokePermission(it) => {
-                let permissions = self.roles.get_mut(&it.role)?;
-                permissions.remove(&(it.key.clone(), it.range_end.clone())).map(drop)
+                let Some(permissions) = self.roles.get_mut(&it.role) else { return false };
+                permissions.remove(&(it.key.clone(), it.range_end.clone())).is_some()
             }
-            _ => None,
+            _ => false,
         }
     }
 

@@ -15,7 +15,9 @@ impl Cluster {
                 continue;
             }
             let condition = self.process(peer).and_then(|process| process.condition());
-            self.process(id).into_iter().for_each(|it| it.take_pong(peer, program, condition));
+            if let Some(process) = self.process(id) {
+                process.take_pong(peer, program, condition);
+            }
         }
     }
 

@@ -50,18 +50,24 @@ impl Cluster {
             Fault::PowerAt => {
                 let operations = self.rng.u64(0..12);
                 let disk = self.members.get(&id).map(|member| member.disk.clone());
-                disk.iter().for_each(|disk| disk.crash_at(disk.operations() + operations));
+                if let Some(disk) = disk {
+                    disk.crash_at(disk.operations() + operations);
+                }
             }
             Fault::Blackout => running.iter().for_each(|id| self.lose(*id, Loss::Power)),
             Fault::Pause => {
-                self.members.get_mut(&id).into_iter().for_each(|it| it.paused_until = until);
+                if let Some(member) = self.members.get_mut(&id) {
+                    member.paused_until = until;
+                }
             }
             Fault::Isolate | Fault::Split | Fault::Cut | Fault::Clog => {
                 return self.break_links(fault, id, until);
             }
             Fault::Slow => {
                 let factor = self.rng.u64(2..200);
-                self.members.get_mut(&id).into_iter().for_each(|it| it.slow = (factor, until));
+                if let Some(member) = self.members.get_mut(&id) {
+                    member.slow = (factor, until);
+                }
             }
             Fault::Suspect => return self.suspect_leader(),
             Fault::Outage => return self.begin_outage(),
@@ -198,7 +204,9 @@ impl Cluster {
 
     fn raise_alarm(&mut self, id: u64, until: Time) {
         let process = self.members.get_mut(&id).and_then(|it| it.process.as_mut());
-        process.into_iter().for_each(|it| it.set_alarm(id, AlarmAction::Activate));
+        if let Some(process) = process {
+            process.set_alarm(id, AlarmAction::Activate);
+        }
         self.alarms_until = self.alarms_until.max(until);
     }
 

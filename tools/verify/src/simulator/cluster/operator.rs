@@ -6,7 +6,6 @@ use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 
 use super::Cluster;
 use super::operator_progress::Step;
-use crate::simulator::calls::{Call, CallId};
 
 /// After so many looks without space, the operator starts again.
 const LOOKS_MAX: u32 = 100;
@@ -16,7 +15,9 @@ impl Cluster {
     pub(super) fn free_space(&mut self) {
         let Some(alarms) = self.alarms() else { return };
         if alarms.is_empty() {
-            self.operator.made += u64::from(self.operator.step != Step::Idle);
+            if self.operator.step != Step::Idle {
+                self.operator.made += 1;
+            }
             self.operator.step = Step::Idle;
             return;
         }
@@ -28,12 +29,14 @@ impl Cluster {
         }
         match self.operator.step {
             Step::Idle => {
-                let delete = self.clients.delete_all(self.now);
-                self.operate(Step::Deleting, delete);
+                self.operator.step = Step::Deleting;
+                let (id, call) = self.clients.delete_all(self.now);
+                self.send_call(id, call);
             }
             Step::Deleted => {
-                let compact = self.clients.compact_all(self.now);
-                self.operate(Step::Compacting, compact);
+                self.operator.step = Step::Compacting;
+                let (id, call) = self.clients.compact_all(self.now);
+                self.send_call(id, call);
             }
             Step::Compacted => {
                 self.tidy();
@@ -48,11 +51,6 @@ impl Cluster {
             }
             Step::Deleting | Step::Compacting => {}
         }
-    }
-
-    fn operate(&mut self, step: Step, (call, what): (CallId, Call)) {
-        self.operator.step = step;
-        self.send_call(call, what);
     }
 
     /// The members with an alarm, as the leader knows them; `None` without a leader.

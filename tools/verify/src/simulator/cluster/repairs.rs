@@ -40,7 +40,10 @@ impl Cluster {
         let is_whole = self.now >= self.settings.duration / 4
             && running.len() as u64 == self.settings.members
             && running.iter().all(|id| self.may_lose(*id));
-        for &id in running.iter().filter(|_| is_whole) {
+        if !is_whole {
+            return false;
+        }
+        for &id in running {
             self.lose(id, Loss::Kill);
             let Some(member) = self.members.get_mut(&id) else { continue };
             let accepts =
@@ -48,7 +51,7 @@ impl Cluster {
             member.damage.flip = Flip::any(&member.disk, accepts, &mut self.rng);
             member.damage.needs_repair = true;
         }
-        is_whole
+        true
     }
 
     /// If no member has what the others lack, the cluster stops. Then the operator brings the sound files, and nothing may be
@@ -65,7 +68,9 @@ impl Cluster {
         for id in waiting {
             self.lose(id, Loss::Kill);
             let Some(member) = self.members.get_mut(&id) else { continue };
-            member.damage.flip.take().into_iter().for_each(|flip| flip.undo(&member.disk));
+            if let Some(flip) = member.damage.flip.take() {
+                flip.undo(&member.disk);
+            }
         }
     }
 
@@ -187,8 +192,10 @@ impl Cluster {
         let to = message.to;
         let transfer =
             self.members.get(&to).map(|it| Transfer::new(message, view, &it.damage.verdicts));
-        mailbox.state.borrow_mut().transfer =
-            transfer.filter(|_| !self.network.is_cut(from, to, self.now));
+        mailbox.state.borrow_mut().transfer = match transfer {
+            Some(transfer) if !self.network.is_cut(from, to, self.now) => Some(transfer),
+            _ => None,
+        };
         self.report_transfers(to);
     }
 }

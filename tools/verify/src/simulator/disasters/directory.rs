@@ -105,7 +105,9 @@ impl Directory {
         if membership.is_founder && store.applied() == Index(0) {
             store.bootstrap(&membership.members);
         }
-        self.record.iter().for_each(|record| record.found(&mut store));
+        if let Some(record) = &self.record {
+            record.found(&mut store);
+        }
         let own = membership.identity.member;
         let options = Options {
             member: own,

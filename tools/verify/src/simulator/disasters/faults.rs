@@ -20,15 +20,22 @@ pub(super) fn inject(site: &mut Site) {
     }
     let count = site.machines.len();
     let machine = site.rng.usize(..count);
-    let some: Vec<usize> = (0..count).filter(|_| site.rng.bool()).collect();
+    let mut some = Vec::new();
+    for machine in 0..count {
+        if site.rng.bool() {
+            some.push(machine);
+        }
+    }
     // Most seeds have no disaster beyond single lost disks, so that their recovery without an operator is checked.
     let is_mild = site.bug.is_none() && !site.manifest.settings.seed.is_multiple_of(2);
     match site.rng.u32(..if is_mild { 12 } else { 23 }) {
         0..=2 => kill(site, machine),
-        3 => (0..count).for_each(|machine| kill(site, machine)),
+        3 => kill_all(site),
         4 | 5 => {
             let until = site.now + site.rng.u64(..40 * TICK);
-            (0..count).for_each(|other| site.links.cut(machine, other, until));
+            for other in 0..count {
+                site.links.cut(machine, other, until);
+            }
         }
         6 => {
             let until = site.now + site.rng.u64(..40 * TICK);
@@ -36,12 +43,14 @@ pub(super) fn inject(site: &mut Site) {
         }
         7..=9 => lose_disk(site, machine),
         10 | 11 => {
-            (0..count).for_each(|machine| kill(site, machine));
+            kill_all(site);
             lose_disk(site, machine);
         }
         12 | 13 => {
-            (0..count).for_each(|machine| kill(site, machine));
-            some.into_iter().for_each(|machine| lose_disk(site, machine));
+            kill_all(site);
+            for machine in some {
+                lose_disk(site, machine);
+            }
         }
         14 | 15 => return_disk(site),
         16 | 20 => {
@@ -52,6 +61,12 @@ pub(super) fn inject(site: &mut Site) {
         18 if site.bug.is_none() => restore(site, machine, some),
         19 if site.bug.is_none() => restore(site, machine, (0..count).collect()),
         _ => {}
+    }
+}
+
+fn kill_all(site: &mut Site) {
+    for machine in 0..site.machines.len() {
+        kill(site, machine);
     }
 }
 
@@ -111,7 +126,7 @@ fn roll_back(site: &mut Site, machines: &[usize]) {
         site.count("old copies");
         site.needs_operator = true;
         site.checks.may_begin_anew = true;
-        (0..site.machines.len()).for_each(|other| kill(site, other));
+        kill_all(site);
         exchange(site, machine, copy);
     }
 }
@@ -162,6 +177,8 @@ fn store_of(view: &View) -> Store {
     }
     let mut store = Store::new();
     store.apply(Index(1), Term(1), &Batch::decode(puts.finish()).expect("a batch of puts"));
-    view.members().history().inspect(|history| store.restore_history(history));
+    if let Some(history) = view.members().history() {
+        store.restore_history(history);
+    }
     store
 }

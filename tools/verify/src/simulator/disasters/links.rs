@@ -34,7 +34,8 @@ pub(super) fn send(site: &mut Site, from: usize, effects: Effects) {
     let calls = effects.calls.into_iter().map(|call| (call.to, Packet::Call(call)));
     let replies = effects.replies.into_iter().map(|reply| (reply.to, Packet::Reply(reply)));
     // One delay for all keeps most messages of a link in order.
-    let due = site.now + 1 + u64::from(!site.is_calm && site.rng.u32(..10) == 0);
+    let is_late = !site.is_calm && site.rng.u32(..10) == 0;
+    let due = site.now + if is_late { 2 } else { 1 };
     for (to, packet) in messages.chain(snapshots).chain(calls).chain(replies) {
         let to = MemberId(to);
         site.links.transit.push(Transit { due, from, card: card.clone(), sender, to, packet });

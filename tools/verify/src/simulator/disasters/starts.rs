@@ -19,7 +19,7 @@ use super::directory::Membership;
 use super::links;
 use super::site::{self, Site, Starting, State, TICK};
 use crate::simulator::member::drive;
-use crate::simulator::process::Process;
+use crate::simulator::process::{Process, ProcessStart};
 
 /// One in so many steps of a start is its last.
 const KILL_ODDS: u32 = 60;
@@ -79,7 +79,9 @@ pub(super) fn advance(site: &mut Site, machine: usize) -> Result<(), Violation> 
             site.machines[machine].directory.record = Some(starting.newcomer.record().clone());
             for urls in peers {
                 let peer = site.manifest.machine_at(&urls);
-                peer.into_iter().for_each(|peer| ask_leader(site, (machine, peer), &request));
+                if let Some(peer) = peer {
+                    ask_leader(site, machine, peer, &request);
+                }
             }
             starting.step = starting.newcomer.begin();
         }
@@ -161,7 +163,7 @@ fn respond(site: &mut Site, peer: usize, request: &Request) -> Option<Response> 
     Some(Response::Running(running))
 }
 
-fn ask_leader(site: &mut Site, (from, peer): (usize, usize), request: &RejoinRequest) {
+fn ask_leader(site: &mut Site, from: usize, peer: usize, request: &RejoinRequest) {
     let machine = &site.machines[peer];
     let (Some(process), Some(own)) = (machine.process(), machine.id()) else { return };
     let Some(card) = links::card(machine, site.bug) else { return };
@@ -251,20 +253,29 @@ fn open(site: &mut Site, machine: usize) -> Result<(), Violation> {
     let Some(own) = site.machines[machine].id() else { return Ok(()) };
     let clock = site.clock();
     let directory = &mut site.machines[machine].directory;
-    let recorded = opened.0.members().recorded();
+    let (driver, entries) = opened;
+    let recorded = driver.members().recorded();
     let record = DiskRecord::of_running(directory.record.take(), own, recorded);
     // A forced copy has a new timeline, of which it is the original.
     if std::mem::take(&mut directory.is_copy) && !forces {
-        record.log.into_iter().for_each(|log| site.checks.excuse(log.timeline));
+        if let Some(log) = record.log {
+            site.checks.excuse(log.timeline);
+        }
         site.has_old_copies = true;
     }
     site.links.machines.insert(own, machine);
     site.links.used.extend(record.log.map(|log| (log.timeline, own)));
     let disks = record.card(own, Marks::default()).disks;
     directory.record = Some(record);
-    let shared = (&site.manifest.settings, &site.manifest.sites);
-    let files = directory.disk.clone();
-    match Process::new(own.0, shared, opened, files, (UNDERSTOOD.highest, clock), &mut site.rng) {
+    let start = ProcessStart {
+        id: own.0,
+        settings: &site.manifest.settings,
+        sites: &site.manifest.sites,
+        disk: directory.disk.clone(),
+        understands: UNDERSTOOD.highest,
+        now: clock,
+    };
+    match Process::new(start, driver, entries, &mut site.rng) {
         Ok(mut process) => {
             process.set_disks(disks);
             let running =

@@ -60,7 +60,9 @@ fn run(site: &mut Site, machine: usize) -> Result<(), Violation> {
     process.take_entries();
     jobs.append(&mut effects.jobs);
     for view in effects.views.drain(..) {
-        directory.record.iter_mut().for_each(|record| record.learn(view.members().recorded()));
+        if let Some(record) = &mut directory.record {
+            record.learn(view.members().recorded());
+        }
         // A member with a late write may publish entries that are not in its directory.
         if view.applied() <= process.driver().node().durable() {
             site.checks.publish(&mut directory.hashes, &view)?;

@@ -134,7 +134,7 @@ pub(super) fn random(rng: &mut Rng) -> Management {
         72..=73 => Management::RoleList(pb::AuthRoleListRequest {}),
         74..=75 => Management::RoleDelete(pb::AuthRoleDeleteRequest { role }),
         76..=93 => {
-            let perm = (rng.u32(0..50) > 0).then(|| permission(rng));
+            let perm = if rng.u32(0..50) > 0 { Some(permission(rng)) } else { None };
             Management::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest { name: role, perm })
         }
         _ => {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::load::Load;
 use crate::harness::{
     Cluster, Program, SETTLE_TIMEOUT, assert_logged, built, get_request, incompressible, only_urd,
-    put_request, store_files, wait_for,
+    put_request, store_files, wait_for, wait_until,
 };
 
 const REASON: &str = "etcd does not repair itself";
@@ -28,22 +28,34 @@ fn remove_segments(data: &Path) {
     }
 }
 
-/// Flips a bit of `text` in each file of a member's directory with this ending. Returns the last such file.
-fn flip(data: &Path, (directory, ending): (&str, &str), text: &[u8]) -> PathBuf {
-    let files = std::fs::read_dir(data.join("member").join(directory)).expect("list it");
-    let files = files.map(|entry| entry.expect("an entry").path());
-    let flipped = files.filter(|path| path.to_string_lossy().ends_with(ending)).filter(|path| {
-        let bytes = std::fs::read(path).unwrap_or_default();
-        let Some(at) = memchr::memmem::find(&bytes, text) else { return false };
-        let file = std::fs::File::options().write(true).open(path).expect("open it");
-        file.write_all_at(&[bytes[at] ^ 4], at as u64).and_then(|()| file.sync_all()).is_ok()
-    });
-    flipped.max().expect("a file has the text")
+/// Flips a bit of `text` in each of these files of a member. Returns the last file that has the text.
+fn flip(data: &Path, files: MemberFiles, text: &[u8]) -> PathBuf {
+    let mut flipped = Vec::new();
+    for entry in std::fs::read_dir(data.join("member").join(files.directory)).expect("list it") {
+        let path = entry.expect("an entry").path();
+        if !path.to_string_lossy().ends_with(files.ending) {
+            continue;
+        }
+        let bytes = std::fs::read(&path).unwrap_or_default();
+        let Some(at) = memchr::memmem::find(&bytes, text) else { continue };
+        let file = std::fs::File::options().write(true).open(&path).expect("open it");
+        if file.write_all_at(&[bytes[at] ^ 4], at as u64).and_then(|()| file.sync_all()).is_ok() {
+            flipped.push(path);
+        }
+    }
+    flipped.into_iter().max().expect("a file has the text")
 }
 
-const HISTORY: (&str, &str) = ("snap/urd/tree", ".history");
-const INDEX: (&str, &str) = ("snap/urd/tree", ".keys");
-const LOG: (&str, &str) = ("wal", ".segment");
+/// The files of one kind below a member's directory.
+#[derive(Clone, Copy, PartialEq)]
+struct MemberFiles {
+    directory: &'static str,
+    ending: &'static str,
+}
+
+const HISTORY: MemberFiles = MemberFiles { directory: "snap/urd/tree", ending: ".history" };
+const INDEX: MemberFiles = MemberFiles { directory: "snap/urd/tree", ending: ".keys" };
+const LOG: MemberFiles = MemberFiles { directory: "wal", ending: ".segment" };
 
 /// Puts the values, with others after each.
 async fn fill(cluster: &Cluster) {
@@ -92,8 +104,8 @@ async fn assert_whole(cluster: &mut Cluster) {
 }
 
 fn await_repairs(cluster: &Cluster, name: &str, count: usize) {
-    let is_done = || (cluster.log(name).matches(REPAIRED).count() >= count).then_some(());
-    if crate::harness::try_wait_for(SETTLE_TIMEOUT, is_done).is_none() {
+    let is_done = || cluster.log(name).matches(REPAIRED).count() >= count;
+    if !crate::harness::try_wait_until(SETTLE_TIMEOUT, is_done) {
         panic!("repair {count} is missing:\n{}", cluster.log(name));
     }
 }
@@ -153,7 +165,9 @@ async fn a_start_repairs_damaged_and_missing_files_under_load() {
     ];
     for (before, harm) in harms.into_iter().enumerate() {
         load.wait_for_progress(100).await;
-        (before >= 2).then(|| write_files(&cluster));
+        if before >= 2 {
+            write_files(&cluster);
+        }
         cluster.kill(&hurt);
         harm();
         cluster.launch(&hurt);
@@ -181,9 +195,7 @@ async fn a_former_leader_waits_for_the_snapshot_of_the_next() {
     std::fs::remove_file(store_files(&cluster.data(&hurt), ".history").remove(0).0)
         .expect("remove");
     cluster.launch_with(&hurt, &["--election-timeout=50000"]);
-    wait_for("the warning", SETTLE_TIMEOUT, || {
-        cluster.log(&hurt).contains("the repair waits").then_some(())
-    });
+    wait_until("the warning", SETTLE_TIMEOUT, || cluster.log(&hurt).contains("the repair waits"));
     cluster.launch(&others[0]);
     await_repairs(&cluster, &hurt, 1);
     assert_whole(&mut cluster).await;
@@ -197,16 +209,24 @@ async fn different_damage_on_all_members_is_repaired() {
     let mut cluster = Cluster::start(Program::Subject, 3, &[]);
     fill(&cluster).await;
     for (before, files) in [LOG, HISTORY].into_iter().enumerate() {
-        (files == HISTORY).then(|| write_files(&cluster));
-        cluster.names().iter().for_each(|name| cluster.kill(name));
+        if files == HISTORY {
+            write_files(&cluster);
+        }
+        for name in &cluster.names() {
+            cluster.kill(name);
+        }
         for (member, name) in cluster.names().iter().zip(NAMES) {
             flip(&cluster.data(member), files, &value(name));
             // So no member runs, from which another one could have a snapshot.
             std::fs::write(cluster.data(member).join("member/snap/urd/tree/repair.check"), "")
                 .expect("write");
         }
-        cluster.names().iter().for_each(|name| cluster.launch(name));
-        cluster.names().iter().for_each(|name| await_repairs(&cluster, name, before + 1));
+        for name in &cluster.names() {
+            cluster.launch(name);
+        }
+        for name in &cluster.names() {
+            await_repairs(&cluster, name, before + 1);
+        }
         assert_whole(&mut cluster).await;
     }
 }
@@ -226,9 +246,13 @@ async fn a_member_without_its_log_gives_no_majority_to_one_that_lags() {
     wait_for("the file of members", SETTLE_TIMEOUT, || {
         std::fs::metadata(cluster.data(hurt).join("member/snap/urd/members")).ok()
     });
-    [hurt, whole].iter().for_each(|name| cluster.kill(name));
+    for name in [hurt, whole] {
+        cluster.kill(name);
+    }
     remove_segments(&cluster.data(hurt));
-    [lagging, hurt].iter().for_each(|name| cluster.launch(name));
+    for name in [lagging, hurt] {
+        cluster.launch(name);
+    }
     assert_logged("Acknowledged writes may be missing here", || cluster.log(hurt));
     assert!(!cluster.is_healthy(lagging) && !cluster.is_healthy(hurt));
     cluster.launch(whole);
@@ -278,17 +302,18 @@ async fn a_wiped_member_replaces_its_former_self() {
     for is_other_down in [false, true] {
         let former = id(&cluster).await.expect("it runs");
         cluster.kill(wiped);
-        is_other_down.then(|| cluster.kill(down));
+        if is_other_down {
+            cluster.kill(down);
+        }
         std::fs::remove_dir_all(cluster.data(wiped)).expect("remove");
         cluster.launch(wiped);
         if is_other_down {
             assert_logged("cannot replace the former member yet", || cluster.log(wiped));
             cluster.launch(down);
         }
-        wait_for("three voters", SETTLE_TIMEOUT, || {
+        wait_until("three voters", SETTLE_TIMEOUT, || {
             let list = urdctl(&cluster, wiped, &["member", "list"]).1;
-            (list.lines().count() == 3 && list.lines().all(|it| it.ends_with("false")))
-                .then_some(())
+            list.lines().count() == 3 && list.lines().all(|it| it.ends_with("false"))
         });
         assert_whole(&mut cluster).await;
         assert_ne!(id(&cluster).await, Some(former));

@@ -6,7 +6,7 @@ use urd_proto::etcdserverpb as pb;
 use urd_tools::certificates::Certificates;
 
 use super::load::Load;
-use crate::harness::{Cluster, Program, SETTLE_TIMEOUT, only_urd, ports, wait_for};
+use crate::harness::{Cluster, Program, SETTLE_TIMEOUT, only_urd, ports, wait_until};
 
 const WRITERS: usize = 4;
 
@@ -118,10 +118,10 @@ async fn a_wrong_certificate_is_refused_and_both_members_log_it() {
     let before = lab.cluster.log(&names[0]).len();
     lab.launch(&names[2], &urls[2], &foreign, &names[2]);
     let remedy = "must be in --peer-trusted-ca-file";
-    wait_for("both sides to explain it", SETTLE_TIMEOUT, || {
+    wait_until("both sides to explain it", SETTLE_TIMEOUT, || {
         let of_foreign = lab.cluster.log(&names[2]);
         let of_other = lab.cluster.log(&names[0]);
-        (of_foreign.contains(remedy) && of_other[before..].contains(remedy)).then_some(())
+        of_foreign.contains(remedy) && of_other[before..].contains(remedy)
     });
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert!(!lab.cluster.is_healthy(&names[2]));

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tonic::{Code, Request};
 use urd_proto::etcdserverpb as pb;
 
-use crate::harness::{Cluster, Program, SETTLE_TIMEOUT, get_request, put_request, wait_for};
+use crate::harness::{Cluster, Program, SETTLE_TIMEOUT, get_request, put_request, wait_until};
 
 #[tokio::test]
 async fn a_member_without_its_directory_does_not_start_again() {
@@ -28,14 +28,14 @@ async fn a_member_of_another_cluster_is_refused_and_both_members_log_it() {
     // A member of another cluster with the same addresses.
     std::fs::remove_dir_all(cluster.data(&follower)).expect("remove a directory of ours");
     cluster.launch_with(&follower, &["--initial-cluster-token=another"]);
-    wait_for("both to refuse", SETTLE_TIMEOUT, || {
+    wait_until("both to refuse", SETTLE_TIMEOUT, || {
         let one = cluster.log(&leader);
         let other = cluster.log(&follower);
         let has_refusal = |log: &str| {
             log.contains("refused a connection: this is a member of cluster")
                 || log.contains("refuses connections of this one")
         };
-        (has_refusal(&one) && has_refusal(&other)).then_some(())
+        has_refusal(&one) && has_refusal(&other)
     });
 }
 
@@ -66,8 +66,8 @@ async fn requests_without_a_majority_get_an_error() {
     for name in cluster.names().into_iter().filter(|name| *name != left) {
         cluster.kill(&name);
     }
-    wait_for("the leader to step down", SETTLE_TIMEOUT, || {
-        cluster.log(&left).contains("there is no leader").then_some(())
+    wait_until("the leader to step down", SETTLE_TIMEOUT, || {
+        cluster.log(&left).contains("there is no leader")
     });
     // A request that requires a leader fails at once.
     let mut request = Request::new(get_request("key"));
@@ -97,7 +97,7 @@ async fn requests_without_a_majority_get_an_error() {
     // `--force-new-cluster` keeps all data.
     cluster.kill(&left);
     cluster.launch_with(&left, &["--force-new-cluster"]);
-    wait_for("it to lead alone", SETTLE_TIMEOUT, || cluster.is_healthy(&left).then_some(()));
+    wait_until("it to lead alone", SETTLE_TIMEOUT, || cluster.is_healthy(&left));
     let mut client = cluster.client(&left).await;
     client.put(put_request("more", b"1")).await.expect("put");
     assert_eq!(client.range(get_request("key")).await.expect("get").kvs[0].value, &b"value"[..]);
@@ -132,13 +132,13 @@ async fn a_removed_member_ends_again_unless_it_is_forced_to_continue() {
     let waits = |cluster: &Cluster| cluster.log(&removed).matches("when others know").count();
     let before = waits(&cluster);
     cluster.launch(&removed);
-    wait_for("it to wait", SETTLE_TIMEOUT, || (waits(&cluster) > before).then_some(()));
+    wait_until("it to wait", SETTLE_TIMEOUT, || waits(&cluster) > before);
     // Longer than an election timeout.
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!(ends(&cluster), 2);
     cluster.kill(&removed);
     cluster.launch_with(&removed, &["--force-new-cluster"]);
-    wait_for("it to lead alone", SETTLE_TIMEOUT, || cluster.is_healthy(&removed).then_some(()));
+    wait_until("it to lead alone", SETTLE_TIMEOUT, || cluster.is_healthy(&removed));
     cluster.kill(&removed);
     cluster.restart(&removed);
     let mut client = cluster.client(&removed).await;

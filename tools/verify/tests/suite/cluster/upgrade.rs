@@ -10,21 +10,27 @@ use super::load::Load;
 use crate::harness::grpc::prefix_request;
 use crate::harness::{
     Cluster, FEW_ENTRIES, MANY_PUTS, Program, SETTLE_TIMEOUT, STEADY_LEADER, get_request, http,
-    incompressible, is_built, only_urd, put_request, wait_for,
+    incompressible, is_built, only_urd, put_request, wait_for, wait_until,
 };
 use crate::urdutl;
 
 /// Number of writers, and of readers.
 const WRITERS: usize = 4;
-/// Values of the first release's leader, and their number. Together they are more than it keeps in memory for lagging members.
-const LARGE: (usize, usize) = (1 << 20, 72);
-/// Size and number of the values of a leader with [`FEW_ENTRIES`].
-const SMALL: (usize, usize) = (1 << 10, MANY_PUTS);
+/// For the first release's leader. Together they are more than it keeps in memory for lagging members.
+const LARGE: Puts = Puts { count: 72, value_bytes: 1 << 20 };
+/// For a leader with [`FEW_ENTRIES`].
+const SMALL: Puts = Puts { count: MANY_PUTS, value_bytes: 1 << 10 };
 /// The puts use few keys, so that the snapshot is small.
 const KEYS: usize = 8;
 /// The highest cluster version that the second release understands.
 const SECOND_RELEASE_VERSION: u64 = 9;
 const LAST_RELEASE_VERSION: u64 = 11;
+
+/// Writes that a stopped member misses.
+struct Puts {
+    count: usize,
+    value_bytes: usize,
+}
 
 /// Stops a member, which transfers the leadership if it has it, and starts another program on its data. At most two
 /// requests per client may fail: one when its connection ends, one when the leader changes.
@@ -43,11 +49,11 @@ async fn exchange(cluster: &mut Cluster, load: &Load, name: &str, program: Progr
 }
 
 /// Writes so much that a stopped member needs a snapshot, and compacts it.
-async fn outrun(cluster: &Cluster, leader: &str, (value_bytes, puts): (usize, usize)) {
+async fn outrun(cluster: &Cluster, leader: &str, puts: Puts) {
     let mut client = cluster.client(leader).await;
-    let value = incompressible(value_bytes);
+    let value = incompressible(puts.value_bytes);
     let mut revision = 0;
-    for nth in 0..puts {
+    for nth in 0..puts.count {
         let put = put_request(&format!("large/{}", nth % KEYS), &value);
         revision = client.put(put).await.expect("put").header.expect("a header").revision;
     }
@@ -55,18 +61,18 @@ async fn outrun(cluster: &Cluster, leader: &str, (value_bytes, puts): (usize, us
 }
 
 /// Stops `name` until it needs a snapshot after `puts`, which `leader` sends.
-async fn send_snapshot(cluster: &mut Cluster, leader: &str, name: &str, puts: (usize, usize)) {
+async fn send_snapshot(cluster: &mut Cluster, leader: &str, name: &str, puts: Puts) {
     cluster.hand_over(leader).await;
     let before = cluster.log(name).len();
     cluster.kill(name);
     outrun(cluster, leader, puts).await;
     assert_eq!(cluster.wait_for_leader().await, leader);
     cluster.restart(name);
-    wait_for("an installed snapshot", SETTLE_TIMEOUT, || {
+    wait_until("an installed snapshot", SETTLE_TIMEOUT, || {
         let log = cluster.log(name);
         // The second text is that of the first release.
         let texts = ["installed a snapshot", "took over the state of another member"];
-        texts.iter().any(|text| log[before..].contains(text)).then_some(())
+        texts.iter().any(|text| log[before..].contains(text))
     });
 }
 
@@ -97,7 +103,7 @@ async fn members_of_the_first_release_are_upgraded_one_by_one() {
     }
     let mut cluster = Cluster::start(Program::FirstRelease, 3, &[FEW_ENTRIES, STEADY_LEADER]);
     let load = Load::start(&cluster, WRITERS);
-    let [one, two, three] = [0, 1, 2].map(|nth| cluster.names()[nth].clone());
+    let [one, two, three] = cluster.names().try_into().expect("three members");
 
     // Each of the two sends the other a snapshot.
     exchange(&mut cluster, &load, &one, Program::Subject).await;
@@ -202,7 +208,7 @@ async fn members_of_the_second_release_are_upgraded_one_by_one() {
     let mut cluster = Cluster::start(Program::SecondRelease, 3, &[FEW_ENTRIES, STEADY_LEADER]);
     cluster.wait_for_version(SECOND_RELEASE_VERSION);
     let load = Load::start(&cluster, WRITERS);
-    let [one, two, three] = [0, 1, 2].map(|nth| cluster.names()[nth].clone());
+    let [one, two, three] = cluster.names().try_into().expect("three members");
     put_text(&cluster, &one, "text/earlier").await;
 
     // Each of the two leads, and sends the other a snapshot.
@@ -244,9 +250,8 @@ fn lose_disk(cluster: &mut Cluster, name: &str) {
     cluster.kill(name);
     std::fs::remove_dir_all(cluster.data(name)).expect("remove the data directory");
     cluster.launch(name);
-    wait_for("a voter that has rejoined", SETTLE_TIMEOUT, || {
-        let ready = http::get(&cluster.endpoint(name), "/readyz").ok()?;
-        (ready.body == "ok\n").then_some(())
+    wait_until("a voter that has rejoined", SETTLE_TIMEOUT, || {
+        http::get(&cluster.endpoint(name), "/readyz").is_ok_and(|ready| ready.body == "ok\n")
     });
 }
 
@@ -259,7 +264,7 @@ async fn members_of_the_last_release_are_upgraded_one_by_one() {
     let mut cluster = Cluster::start(Program::LastRelease, 3, &flags);
     cluster.wait_for_version(LAST_RELEASE_VERSION);
     let load = Load::start(&cluster, WRITERS);
-    let [one, two, three] = [0, 1, 2].map(|nth| cluster.names()[nth].clone());
+    let [one, two, three] = cluster.names().try_into().expect("three members");
 
     // Each of the two leads, sends the other a snapshot, and replaces a member of the other release.
     exchange(&mut cluster, &load, &one, Program::Subject).await;
@@ -308,10 +313,13 @@ async fn a_new_cluster_has_a_founder_of_the_last_release() {
     cluster.set_program(&names[0], Program::LastRelease);
     let before = cluster.log(&names[0]).len();
     cluster.launch(&names[0]);
-    let runs =
-        || cluster.log(&names[0])[before..].contains("opened checkpoint and log").then_some(());
-    wait_for("the older founder", SETTLE_TIMEOUT, runs);
-    names[1..].iter().for_each(|name| cluster.launch(name));
-    names.iter().for_each(|name| cluster.wait_until_healthy(name));
+    let runs = || cluster.log(&names[0])[before..].contains("opened checkpoint and log");
+    wait_until("the older founder", SETTLE_TIMEOUT, runs);
+    for name in &names[1..] {
+        cluster.launch(name);
+    }
+    for name in &names {
+        cluster.wait_until_healthy(name);
+    }
     cluster.wait_for_version(LAST_RELEASE_VERSION);
 }

@@ -15,7 +15,7 @@ use tungstenite::protocol::Role;
 use tungstenite::{Message, WebSocket};
 use urd_tools::process::Child;
 
-use crate::harness::{READY_TIMEOUT, ignore, scratch_directory, try_wait_for, wait_for};
+use crate::harness::{READY_TIMEOUT, ignore, scratch_directory, try_wait_until, wait_for};
 
 /// Time for a change on the page, on a cold, busy machine.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -71,7 +71,10 @@ impl Browser {
         let (endpoint, path) = wait_for("chromium's port", READY_TIMEOUT, || {
             let text = std::fs::read_to_string(profile.path().join("DevToolsActivePort")).ok()?;
             let (port, path) = text.split_once('\n')?;
-            (!path.is_empty()).then(|| (format!("127.0.0.1:{port}"), path.to_owned()))
+            if path.is_empty() {
+                return None;
+            }
+            Some((format!("127.0.0.1:{port}"), path.to_owned()))
         });
         let browser = Browser {
             socket: RefCell::new(connect(&endpoint, &path)),
@@ -139,10 +142,10 @@ impl Browser {
     pub(super) fn wait(&self, expression: &str) {
         // While another page is loading, there may be an error instead of a value.
         let is_true = || {
-            let result = self.request("Runtime.evaluate", &evaluation(expression)).ok()?;
-            (result["result"]["value"] == true).then_some(())
+            let result = self.request("Runtime.evaluate", &evaluation(expression));
+            result.is_ok_and(|result| result["result"]["value"] == true)
         };
-        if try_wait_for(PAGE_TIMEOUT, is_true).is_none() {
+        if !try_wait_until(PAGE_TIMEOUT, is_true) {
             let text = self.value("document.body.innerText");
             panic!("waited for {expression}; errors: {:?}; the page has:\n{text}", self.errors());
         }
@@ -189,7 +192,7 @@ impl Browser {
     }
 
     /// Sets the size in pixels, and whether the system prefers dark colours.
-    pub(super) fn look(&self, (width, height): (u32, u32), is_dark: bool) {
+    pub(super) fn look(&self, width: u32, height: u32, is_dark: bool) {
         self.command(
             "Emulation.setDeviceMetricsOverride",
             &json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600}),

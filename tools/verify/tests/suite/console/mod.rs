@@ -144,12 +144,11 @@ fn the_status_shows_what_a_user_may_see() {
     let endpoint = server.endpoint();
     let busiest = wait_for("the busiest prefixes", TIMEOUT, || {
         put(&endpoint, "/app/a", "1");
-        let status = status(&endpoint, "");
-        let first = &status["busiest"]["prefixes"][0];
-        first.is_object().then(|| (first["prefix"].clone(), status["busiest"]["clients"].clone()))
+        let busiest = status(&endpoint, "")["busiest"].clone();
+        if busiest["prefixes"][0].is_object() { Some(busiest) } else { None }
     });
-    assert_eq!(busiest.0, BASE64.encode("/app/"));
-    assert_eq!(busiest.1[0]["address"], "127.0.0.1");
+    assert_eq!(busiest["prefixes"][0]["prefix"], BASE64.encode("/app/"));
+    assert_eq!(busiest["clients"][0]["address"], "127.0.0.1");
     enable_authentication(&endpoint);
     let seen = |token: &str| {
         let status = status(&endpoint, token);

@@ -27,7 +27,7 @@ fn people_can_use_the_console() {
     let many: Vec<_> = (0..250).map(|number| (format!("/many/{number:03}"), "x".into())).collect();
     many.chunks(125).for_each(|some| put_all(&endpoint, some));
 
-    browser.look((1280, 800), false);
+    browser.look(1280, 800, false);
     browser.open(&page);
     overview(&browser, &endpoint);
     browse(&browser, &page);
@@ -168,7 +168,7 @@ fn past(browser: &Browser, endpoint: &str, page: &str) {
 }
 
 fn phone(browser: &Browser, page: &str) {
-    browser.look((360, 740), true);
+    browser.look(360, 740, true);
     for (place, text) in [
         ("#/", "Newest backup"),
         ("#/keys/", "in total"),
@@ -183,7 +183,7 @@ fn phone(browser: &Browser, page: &str) {
         let wide = browser.value("document.documentElement.scrollWidth");
         assert_eq!(wide, 360, "{place:?} needs no scrolling to the side");
     }
-    browser.look((1280, 800), false);
+    browser.look(1280, 800, false);
 }
 
 fn login(browser: &Browser, endpoint: &str, page: &str) {

@@ -12,7 +12,7 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::harness::{Launch, Program, etcdctl_path, wait_for};
+use crate::harness::{Launch, Program, etcdctl_path, wait_until};
 use script::Step;
 
 /// Differences in a report. A wrong revision makes all later lines differ.
@@ -34,10 +34,12 @@ fn etcdctl_manages_users_and_roles_as_with_etcd() {
 
 /// Runs each line of a script against both servers, started with further arguments. Returns the number of commands.
 fn compare(name: &str, script: &str, arguments: &[&str]) -> usize {
-    let [mut etcd, mut subject] = [Program::Etcd, Program::Subject].map(|program| {
+    let start = |program| {
         let launch = Launch::new(program);
         arguments.iter().fold(launch, |launch, argument| launch.argument(*argument)).start()
-    });
+    };
+    let mut etcd = start(Program::Etcd);
+    let mut subject = start(Program::Subject);
     let places = [&etcd, &subject].map(|server| (server.endpoint(), server.peer_endpoint()));
     let compared = compare_steps(name, &script::parse(script), &places);
     etcd.assert_running("after the script");
@@ -114,8 +116,8 @@ fn run(step: &Step, place: &(String, String), leases: &mut Vec<u64>) -> Outcome 
     let writer = std::thread::spawn(move || stdin.write_all(&input).ok());
     let pid = child.id();
     let waiter = std::thread::spawn(move || child.wait_with_output());
-    wait_for(&format!("`etcdctl {}` (process {pid})", step.text), COMMAND_TIMEOUT, || {
-        waiter.is_finished().then_some(())
+    wait_until(&format!("`etcdctl {}` (process {pid})", step.text), COMMAND_TIMEOUT, || {
+        waiter.is_finished()
     });
     writer.join().expect("the thread that writes standard input");
     let output = waiter.join().expect("the thread that waits").expect("wait for a child");

@@ -60,7 +60,9 @@ pub(crate) struct Context<'a> {
 pub(crate) fn granted(stdout: &[u8]) -> Option<u64> {
     let text = String::from_utf8_lossy(stdout);
     let (id, _) = text.strip_prefix("lease ")?.split_once(" granted with TTL(")?;
-    (!text.contains("remaining(")).then_some(())?;
+    if text.contains("remaining(") {
+        return None;
+    }
     u64::from_str_radix(id, 16).ok()
 }
 
@@ -164,7 +166,7 @@ impl<'a> Context<'a> {
             Some(b"put") => shown::<pb::PutResponse>(bytes, |answer| &mut answer.header),
             Some(b"del") => shown::<pb::DeleteRangeResponse>(bytes, |answer| &mut answer.header),
             Some(b"txn") => shown::<pb::TxnResponse>(bytes, |answer| &mut answer.header),
-            Some(b"member") => member_list(bytes, (self.endpoint, self.peer_endpoint)),
+            Some(b"member") => member_list(bytes, self.endpoint, self.peer_endpoint),
             _ => Err(format!("no message type is known for `{}`", self.step.text)),
         };
         decoded.unwrap_or_else(|error| format!("{error}\n{}", escape(bytes)))
@@ -180,7 +182,7 @@ fn shown<M: Message + Default + std::fmt::Debug>(
     Ok(format!("{message:#?}"))
 }
 
-fn member_list(bytes: &[u8], (client, peer): (&str, &str)) -> Result<String, String> {
+fn member_list(bytes: &[u8], client: &str, peer: &str) -> Result<String, String> {
     let mut message = pb::MemberListResponse::decode(bytes).map_err(|error| error.to_string())?;
     without_run(&mut message.header);
     message.members.iter_mut().for_each(|member| member.id = 0);

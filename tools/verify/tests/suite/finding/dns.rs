@@ -4,7 +4,7 @@ use urd_client::tls::authority::{Authority, CertificateRequest};
 
 use super::{Member, address, members, refused, wait_until_healthy};
 use crate::harness::names::{Names, Record, with_names};
-use crate::harness::{SETTLE_TIMEOUT, only_urd, scratch_directory, wait_for};
+use crate::harness::{SETTLE_TIMEOUT, only_urd, scratch_directory, wait_until};
 
 const DOMAIN: &str = "example.com";
 
@@ -89,9 +89,9 @@ fn certificates_name_the_domain() {
         let mut all = [start(1, "peer"), start(2, "peer")];
         wait_until_healthy(2);
         let third = start(3, "host");
-        wait_for("the certificate to be refused", SETTLE_TIMEOUT, || {
+        wait_until("the certificate to be refused", SETTLE_TIMEOUT, || {
             let log = all[0].log();
-            (log.contains(&host(3)) && log.contains("not valid for")).then_some(())
+            log.contains(&host(3)) && log.contains("not valid for")
         });
         drop(third);
 

@@ -7,7 +7,7 @@ use urd_client::tls::authority::{Authority, CertificateRequest};
 use super::{Member, address, members, refused, wait_until_healthy};
 use crate::harness::names::with_names;
 use crate::harness::{
-    Client, Launch, Program, SETTLE_TIMEOUT, only_urd, put_request, scratch_directory, wait_for,
+    Client, Launch, Program, SETTLE_TIMEOUT, only_urd, put_request, scratch_directory, wait_until,
 };
 
 /// The member that is the discovery cluster.
@@ -107,10 +107,10 @@ fn errors_of_a_discovery_token_are_explained() {
         ];
         let mut member = Member::new(&directory, 1, "http://127.0.0.11:2380", &flags);
         member.start();
-        wait_for("the reason", SETTLE_TIMEOUT, || {
+        wait_until("the reason", SETTLE_TIMEOUT, || {
             let log = member.log();
             let reason = "http://127.0.0.1:1: Connection refused";
-            (log.contains("is --discovery-endpoints right?") && log.contains(reason)).then_some(())
+            log.contains("is --discovery-endpoints right?") && log.contains(reason)
         });
         std::thread::sleep(Duration::from_millis(100));
         let child = member.child.as_mut().expect("it was started");

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
 use super::{ANSWER_TIMEOUT, mask, post};
-use crate::harness::{Program, Server, only_urd, wait_for};
+use crate::harness::{Program, Server, only_urd, wait_until};
 
 /// A request with a chunked body that stays open.
 struct Conversation {
@@ -144,7 +144,7 @@ fn a_watch_ends_with_its_client() {
     watch.end();
     watch.head();
     watch.next();
-    wait_for("the watcher to be counted", ANSWER_TIMEOUT, || (watchers() == 1.0).then_some(()));
+    wait_until("the watcher to be counted", ANSWER_TIMEOUT, || watchers() == 1.0);
     drop(watch);
-    wait_for("the watcher to be gone", ANSWER_TIMEOUT, || (watchers() == 0.0).then_some(()));
+    wait_until("the watcher to be gone", ANSWER_TIMEOUT, || watchers() == 0.0);
 }

@@ -120,7 +120,10 @@ impl Poll {
     pub(crate) fn next(&mut self) -> std::io::Result<Option<String>> {
         let mut chunk = Vec::new();
         let has_more = read_chunk(&mut self.stream, &mut chunk)?;
-        Ok(has_more.then(|| String::from_utf8_lossy(&chunk).into_owned()))
+        if !has_more {
+            return Ok(None);
+        }
+        Ok(Some(String::from_utf8_lossy(&chunk).into_owned()))
     }
 }
 

@@ -68,7 +68,10 @@ impl Program {
 
     /// The flag that `URD_TEST_IO=epoll` gives to members of the server under test.
     pub(crate) fn io_flag(self) -> Option<String> {
-        let io = std::env::var("URD_TEST_IO").ok().filter(|_| self == Program::Subject)?;
+        if self != Program::Subject {
+            return None;
+        }
+        let io = std::env::var("URD_TEST_IO").ok()?;
         Some(format!("--io={io}"))
     }
 }
@@ -118,7 +121,10 @@ pub(crate) fn incompressible(bytes: usize) -> Vec<u8> {
 
 /// Mounts a disk of `bytes` in `directory`. `None`, and the test is reported as ignored, if this user or kernel may not.
 pub(crate) fn small_disk(directory: &Path, bytes: u64) -> Option<Disk> {
-    has_loop_devices().then(|| Disk::mount(directory, "disk", bytes).expect("mount a small disk"))
+    if !has_loop_devices() {
+        return None;
+    }
+    Some(Disk::mount(directory, "disk", bytes).expect("mount a small disk"))
 }
 
 /// etcdctl's file: `URD_TEST_ETCDCTL`, or the installed one.
@@ -182,10 +188,20 @@ pub(crate) fn wait_for<T>(what: &str, timeout: Duration, poll: impl FnMut() -> O
     try_wait_for(timeout, poll).unwrap_or_else(|| panic!("waited {timeout:?} for {what}"))
 }
 
+/// Polls until the condition holds. Panics after `timeout`.
+pub(crate) fn wait_until(what: &str, timeout: Duration, condition: impl FnMut() -> bool) {
+    assert!(try_wait_until(timeout, condition), "waited {timeout:?} for {what}");
+}
+
+/// Polls until the condition holds. Returns `false` after `timeout`.
+pub(crate) fn try_wait_until(timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
+    try_wait_for(timeout, || if condition() { Some(()) } else { None }).is_some()
+}
+
 /// Waits until `log` returns a text with `words`. A server writes its log in the background, so a line may come after a response.
 pub(crate) fn assert_logged(words: &str, log: impl Fn() -> String) {
-    let found = try_wait_for(READY_TIMEOUT, || log().contains(words).then_some(()));
-    assert!(found.is_some(), "{words:?} is not in the log:\n{}", log());
+    let is_logged = try_wait_until(READY_TIMEOUT, || log().contains(words));
+    assert!(is_logged, "{words:?} is not in the log:\n{}", log());
 }
 
 /// Calls `poll` until it returns something. Returns `None` after `timeout`.

@@ -103,9 +103,8 @@ fn fill_v2(endpoint: &str) {
         r#"{"role":"r","permissions":{"kv":{"read":["/a/*"],"write":[]}}}"#,
     );
     run("PUT", "/auth/users/bob", r#"{"user":"bob","password":"secret","roles":["r"]}"#);
-    let gone = || !run("GET", "/keys/gone", "").contains("errorCode");
-    crate::harness::wait_for("a key of v2 to expire", crate::harness::READY_TIMEOUT, || {
-        (!gone()).then_some(())
+    crate::harness::wait_until("a key of v2 to expire", crate::harness::READY_TIMEOUT, || {
+        run("GET", "/keys/gone", "").contains("errorCode")
     });
     for nth in 0..SNAPSHOT_COUNT {
         run("PUT", "/keys/often", &format!("value={nth}"));

@@ -22,17 +22,20 @@ async fn unusual_requests_get_the_responses_of_etcd() {
     let found = answers(&mut urd).await;
     assert_eq!(expected, found);
     assert!(expected.iter().filter(|(_, answer)| answer.is_err()).count() > 5, "{expected:#?}");
-    // Four leases have the minimum TTL of 2 s, so the counters are final only after their expiry.
-    let [of_etcd, of_urd] = [&etcd, &urd].map(|bench| {
-        let is_final = |lines: &Vec<String>| {
-            let has = |end: &str| lines.iter().any(|line| line.ends_with(end));
-            has("expired_total 4") && has("revoked_total 5")
-        };
-        let lines = try_wait_for(PATIENCE, || Some(counters(bench)).filter(is_final));
-        lines.unwrap_or_else(|| panic!("{:?}", counters(bench)))
-    });
+    let of_etcd = final_counters(&etcd);
+    let of_urd = final_counters(&urd);
     assert_eq!(of_etcd, of_urd);
     assert!(of_etcd.len() >= 4, "{of_etcd:?}");
+}
+
+/// Four leases have the minimum TTL of 2 s, so the counters are final only after their expiry.
+fn final_counters(bench: &Bench) -> Vec<String> {
+    let is_final = |lines: &Vec<String>| {
+        let has = |end: &str| lines.iter().any(|line| line.ends_with(end));
+        has("expired_total 4") && has("revoked_total 5")
+    };
+    let lines = try_wait_for(PATIENCE, || Some(counters(bench)).filter(is_final));
+    lines.unwrap_or_else(|| panic!("{:?}", counters(bench)))
 }
 
 /// The lines of `/metrics` that count leases.

@@ -7,7 +7,7 @@ use std::process::Command;
 use urd_tools::certificates::Certificates;
 
 use crate::harness::{
-    Launch, Program, READY_TIMEOUT, etcdctl_path, only_urd, ports, scratch_directory, wait_for,
+    Launch, Program, READY_TIMEOUT, etcdctl_path, only_urd, ports, scratch_directory, wait_until,
 };
 
 /// Whether a client with these certificates can write within `time`. With refused ones, etcdctl tries for all that time.
@@ -60,9 +60,7 @@ fn changed_certificates_are_used_without_a_restart() {
         let path = file.expect("list the certificates").path();
         fs::rename(&path, used.join(path.file_name().expect("a file"))).expect("replace a file");
     }
-    wait_for("the new certificates", READY_TIMEOUT, || {
-        can_write(&url, &used_certificates, "3s").then_some(())
-    });
+    wait_until("the new certificates", READY_TIMEOUT, || can_write(&url, &used_certificates, "3s"));
     assert!(
         !can_write(&url, &Certificates::at(&old), "1s"),
         "the former CA is not trusted any more"

@@ -44,14 +44,15 @@ fn methods_and_types_are_etcds() {
         ["/health", "/health/", "/version", "/metrics", "/debug/vars", "/debug", "/nothing"];
     for path in paths {
         for method in ["GET", "HEAD", "POST", "PUT"] {
-            let [expected, found] = [&etcd, &subject].map(|server| {
+            let ask = |server: &Server| {
                 let answer = http::request(&server.endpoint(), method, path).expect("an answer");
                 let names = ["content-type", "allow", "x-content-type-options"];
                 let headers = names.map(|name| answer.header(name).map(str::to_owned));
-                let refusal = (answer.status != 200).then_some(answer.body);
+                let refusal = if answer.status == 200 { None } else { Some(answer.body) };
                 (answer.status, headers, refusal)
-            });
-            assert_eq!(found, expected, "{method} {path}");
+            };
+            let expected = ask(&etcd);
+            assert_eq!(ask(&subject), expected, "{method} {path}");
         }
     }
 }
@@ -60,7 +61,8 @@ fn methods_and_types_are_etcds() {
 fn variables_are_those_of_etcd_but_gos_memory() {
     let etcd = Server::start_fresh(Program::Etcd);
     let subject = Server::start_fresh(Program::Subject);
-    let [expected, found] = [&etcd, &subject].map(|server| json(&get(server, "/debug/vars")));
+    let expected = json(&get(&etcd, "/debug/vars"));
+    let found = json(&get(&subject, "/debug/vars"));
     let mut names = keys(&expected);
     names.remove("memstats");
     assert!(names.is_subset(&keys(&found)), "{names:?}, found {:?}", keys(&found));

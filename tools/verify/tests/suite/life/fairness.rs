@@ -14,7 +14,7 @@ use urd_proto::etcdserverpb::request_op::Request;
 
 use super::large_answers::{begin, call, connect};
 use crate::harness::grpc::{get_request, prefix_request, put_request};
-use crate::harness::{Client, Launch, Program, http, only_urd, process, wait_for};
+use crate::harness::{Client, Launch, Program, http, only_urd, process, wait_until};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const KEYS: usize = 1000;
@@ -36,8 +36,8 @@ async fn puts_pass_large_reads() {
     let listed = Arc::new(AtomicU64::new(0));
     let listing: Vec<_> =
         (0..LISTERS).map(|_| tokio::spawn(list(server.endpoint(), listed.clone()))).collect();
-    wait_for("the lists to begin", Duration::from_secs(30), || {
-        (listed.load(Relaxed) > (LISTERS * VALUE_BYTES) as u64).then_some(())
+    wait_until("the lists to begin", Duration::from_secs(30), || {
+        listed.load(Relaxed) > (LISTERS * VALUE_BYTES) as u64
     });
     let mut passed = Vec::new();
     for number in 0..PUTS {
@@ -112,8 +112,8 @@ async fn clients_that_do_not_read_leave_memory_to_others() {
     assert!(used < LIMIT, "the member uses {:.1} MiB", process::mib(used));
     assert!(held > limits[1] / 2.0 && held < 2.0 * limits[1], "responses have {held} bytes");
     stalled.iter().for_each(JoinHandle::abort);
-    wait_for("the memory of the connections", Duration::from_secs(30), || {
-        (metric("urd_memory_requests_bytes") < limits[1] / 10.0).then_some(())
+    wait_until("the memory of the connections", Duration::from_secs(30), || {
+        metric("urd_memory_requests_bytes") < limits[1] / 10.0
     });
     let all = client.range(prefix_request("key/")).await.expect("list all");
     assert_eq!(all.kvs.len(), KEYS);

@@ -11,7 +11,7 @@ use urd_proto::etcdserverpb as pb;
 use super::start::refuses_to_start;
 use crate::harness::{
     Client, Launch, Program, Server, assert_logged, directory_on_disk, get_request, only_urd,
-    ports, put_request, subject_is_etcd, wait_for,
+    ports, put_request, subject_is_etcd, wait_for, wait_until,
 };
 
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
@@ -167,7 +167,7 @@ fn ends_on_a_signal(launch: Launch, word: &str) {
     let mut child =
         command.stderr(File::create(&log).expect("a file of ours")).spawn().expect("start");
     let printed = || fs::read_to_string(&log).unwrap_or_default();
-    wait_for(word, PROMPT, || printed().contains(word).then_some(()));
+    wait_until(word, PROMPT, || printed().contains(word));
     let begin = Instant::now();
     let pid = Pid::from_raw(child.id() as i32).expect("a child's process id is not 0");
     kill_process(pid, Signal::TERM).expect("signal a child");

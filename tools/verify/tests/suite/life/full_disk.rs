@@ -13,7 +13,7 @@ use urd_tools::lab::run;
 use crate::harness::grpc::{get_request, put_request};
 use crate::harness::{
     Client, Cluster, Launch, Program, READY_TIMEOUT, SETTLE_TIMEOUT, Server, assert_logged, http,
-    incompressible, only_urd, scratch_directory, small_disk, wait_for,
+    incompressible, only_urd, scratch_directory, small_disk, wait_until,
 };
 
 /// Space for the log's first segments (64 MiB each, created in advance) and a little more.
@@ -39,10 +39,10 @@ async fn a_failed_checkpoint_frees_its_space() {
 
 /// Waits until the log has the space of a segment. Otherwise the server would release a part of it when the disk is filled.
 fn wait_for_segment(data: &Path, number: u64) {
-    wait_for("the log's next segment", READY_TIMEOUT, || {
+    wait_until("the log's next segment", READY_TIMEOUT, || {
         let file = |suffix| data.join(format!("member/wal/{number:016x}.{suffix}")).metadata();
-        let found = file("segment").or_else(|_| file("fill")).ok()?;
-        (found.len() == u64::from(urd_base::limits::SEGMENT_BYTES)).then_some(())
+        let found = file("segment").or_else(|_| file("fill"));
+        found.is_ok_and(|found| found.len() == u64::from(urd_base::limits::SEGMENT_BYTES))
     });
 }
 
@@ -70,8 +70,8 @@ async fn a_disk_is_reported_full_only_while_it_is() {
     let status = client.status(pb::StatusRequest::default()).await.expect("status");
     assert!(status.errors.iter().any(|error| error == FULL), "{status:?}");
     disk::free(disk.path()).expect("remove the ballast");
-    wait_for("the disk to have space", READY_TIMEOUT, || {
-        (http::metric(&server.endpoint(), "urd_disk_full") == 0.0).then_some(())
+    wait_until("the disk to have space", READY_TIMEOUT, || {
+        http::metric(&server.endpoint(), "urd_disk_full") == 0.0
     });
     assert_told(&server, false);
 }
@@ -83,7 +83,8 @@ pub(super) async fn led_from(disk: &Disk) -> (Cluster, String) {
     // Moves a follower to the small disk and makes it the leader.
     let name = cluster.follower().await;
     cluster.kill(&name);
-    let (data, moved) = (cluster.data(&name), disk.path().join("data"));
+    let data = cluster.data(&name);
+    let moved = disk.path().join("data");
     run(Command::new("mv").arg(&data).arg(&moved)).expect("move a data directory");
     std::os::unix::fs::symlink(&moved, &data).expect("link to a data directory");
     cluster.restart(&name);

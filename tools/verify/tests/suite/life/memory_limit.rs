@@ -12,7 +12,7 @@ use urd_proto::etcdserverpb::request_op::Request;
 
 use crate::harness::grpc::{get_request, prefix_request, put_request};
 use crate::harness::{
-    Client, Launch, Program, READY_TIMEOUT, Server, http, ignore, only_urd, wait_for,
+    Client, Launch, Program, READY_TIMEOUT, Server, http, ignore, only_urd, wait_until,
 };
 
 const LIMIT: u64 = 96 << 20;
@@ -40,8 +40,8 @@ async fn more_data_than_memory() {
     for first in (0..KEYS).step_by(KEYS_PER_TXN) {
         load(&mut client, first..first + KEYS_PER_TXN).await;
     }
-    wait_for("a file that is larger than the limit", READY_TIMEOUT, || {
-        (file_bytes(&server) > WRITTEN_BYTES).then_some(())
+    wait_until("a file that is larger than the limit", READY_TIMEOUT, || {
+        file_bytes(&server) > WRITTEN_BYTES
     });
 
     let lease = client.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await.expect("grant");

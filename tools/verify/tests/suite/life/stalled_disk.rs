@@ -6,7 +6,7 @@ use urd_tools::lab::disk::Frozen;
 
 use super::full_disk::{DISK_BYTES, led_from};
 use crate::harness::grpc::put_request;
-use crate::harness::{READY_TIMEOUT, http, only_urd, scratch_directory, small_disk, wait_for};
+use crate::harness::{READY_TIMEOUT, http, only_urd, scratch_directory, small_disk, wait_until};
 
 const WRITERS: usize = 4;
 /// Much less than the timeout of a request, and much more than an election timeout, for a busy machine.
@@ -41,8 +41,8 @@ async fn a_leader_with_a_stalled_disk_hands_over() {
     client.put(put_request("after", b"1")).await.expect("a put with the disk still stalled");
     let slow = format!("urd_disk_slow{{server_id=\"{former_id:x}\"}}");
     let is_slow = |expected: f64| {
-        wait_for("the leader's verdict", READY_TIMEOUT, || {
-            (http::metric(&cluster.endpoint(&leader), &slow) == expected).then_some(())
+        wait_until("the leader's verdict", READY_TIMEOUT, || {
+            http::metric(&cluster.endpoint(&leader), &slow) == expected
         });
     };
     is_slow(1.0);

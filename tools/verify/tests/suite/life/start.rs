@@ -149,7 +149,8 @@ fn the_error_explains_an_invalid_value() {
 fn refuses_a_port_in_use() {
     let taken = TcpListener::bind(("127.0.0.1", ports::free())).expect("bind a free port");
     let taken = taken.local_addr().expect("its address");
-    let (client, peer) = (format!("http://{taken}"), format!("http://127.0.0.1:{}", ports::free()));
+    let client = format!("http://{taken}");
+    let peer = format!("http://127.0.0.1:{}", ports::free());
     refuses(
         &[
             "--data-dir=data",

@@ -12,7 +12,7 @@ use urd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockRespon
 
 use crate::harness::grpc::prefix_request;
 use crate::harness::http::metric;
-use crate::harness::{Client, Program, Server, only_urd, wait_for};
+use crate::harness::{Client, Program, Server, only_urd, wait_until};
 
 const LOCK: &str = "/v3lockpb.Lock/Lock";
 const UNLOCK: &str = "/v3lockpb.Lock/Unlock";
@@ -162,7 +162,7 @@ async fn a_cancelled_call_leaves_no_keys_leases_or_watchers() {
     let leases = client.lease_leases(pb::LeaseLeasesRequest {}).await.expect("leases").leases;
     assert_eq!(leases.len(), 3);
     let watchers = || metric(&server.endpoint(), "etcd_debugging_mvcc_watcher_total");
-    wait_for("the end of all watches", PATIENCE, || (watchers() == 0.0).then_some(()));
+    wait_until("the end of all watches", PATIENCE, || watchers() == 0.0);
 }
 
 #[tokio::test]

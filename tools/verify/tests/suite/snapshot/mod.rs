@@ -14,7 +14,7 @@ use urd_proto::etcdserverpb::request_op::Request;
 use self::contents::{Contents, fill};
 use crate::harness::{
     Client, Launch, Program, READY_TIMEOUT, Server, etcdctl_path, get_request, http, put_request,
-    wait_for,
+    wait_until,
 };
 
 /// Runs a program of etcd, which must succeed. Returns its output.
@@ -170,8 +170,8 @@ async fn messages_have_the_remaining_size() {
         client.first(path, pb::SnapshotRequest {}).await.expect("a snapshot");
     assert_eq!(first.remaining_bytes + first.blob.len() as u64, remaining);
     let metrics = || http::get(&urd.endpoint(), "/metrics").expect("metrics").body;
-    wait_for("the end of the snapshot in the metrics", READY_TIMEOUT, || {
-        metrics().contains("\nurd_snapshots_under_way 0\n").then_some(())
+    wait_until("the end of the snapshot in the metrics", READY_TIMEOUT, || {
+        metrics().contains("\nurd_snapshots_under_way 0\n")
     });
     assert!(metrics().contains("\netcd_disk_backend_snapshot_duration_seconds_count 2\n"));
 }

@@ -52,7 +52,9 @@ fn etcdctl_saves_a_snapshot_for_root_only() {
 fn a_certificate_authenticates_its_user() {
     let files = Files::new();
     let secured = Secured::start_for_certificates(&files, &[]);
-    let [root, amy, nobody] = ["root", "amy", "nobody"].map(|name| files.issue(name));
+    let root = files.issue("root");
+    let amy = files.issue("amy");
+    let nobody = files.issue("nobody");
     secured.enable_authentication(&files, Some(&amy));
     assert_eq!(secured.ask(&files, Some(&amy), &["put", "a/1", "value"]), "OK\n");
     let refusal = secured.refused(&files, Some(&amy), &["put", "z", "value"]);
@@ -68,7 +70,8 @@ fn a_certificate_authenticates_its_user() {
 /// Flags for tokens that are signed with a new key on the curve P-256.
 fn signed_tokens(files: &Files) -> Vec<String> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
-    let [private, public] = ["jwt.key", "jwt.pub"].map(|name| files.directory().join(name));
+    let private = files.directory().join("jwt.key");
+    let public = files.directory().join("jwt.pub");
     std::fs::write(&private, key.serialize_pem()).expect("write a file of ours");
     std::fs::write(&public, key.public_key_pem()).expect("write a file of ours");
     vec![format!(

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use super::fixture::{Files, Secured};
-use crate::harness::{try_wait_for, wait_for};
+use crate::harness::{try_wait_for, wait_until};
 
 const HEALTH: &str = "GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
 /// Time until a changed file is used.
@@ -15,7 +15,8 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(20);
 #[test]
 fn a_revoked_certificate_is_refused_for_grpc_and_http() {
     let files = Files::new();
-    let [amy, bob] = ["amy", "bob"].map(|name| files.issue(name));
+    let amy = files.issue("amy");
+    let bob = files.issue("bob");
     files.revoke(&[&bob]);
     let crl = format!("--client-crl-file={}", files.crl().display());
     let secured = Secured::start_for_certificates(&files, &[crl]);
@@ -28,8 +29,8 @@ fn a_revoked_certificate_is_refused_for_grpc_and_http() {
 
     // A changed list is used without a restart.
     files.revoke(&[&amy]);
-    wait_for("the new revocation list", RELOAD_TIMEOUT, || {
-        secured.http(&files, Some(&amy), HEALTH).is_err().then_some(())
+    wait_until("the new revocation list", RELOAD_TIMEOUT, || {
+        secured.http(&files, Some(&amy), HEALTH).is_err()
     });
     secured.assert_locked_out(&files, Some(&amy));
     assert_eq!(secured.ask(&files, Some(&bob), &["get", "a"]), "a\n1\n");

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 
 use super::{Running, urdctl};
-use crate::harness::{Cluster, Program, SETTLE_TIMEOUT, Server, ports, wait_for};
+use crate::harness::{Cluster, Program, SETTLE_TIMEOUT, Server, ports, wait_for, wait_until};
 
 fn nobody() -> String {
     format!("127.0.0.1:{}", ports::free())
@@ -180,8 +180,8 @@ fn commands_survive_the_death_of_members() {
     cluster.kill(&first);
     watch.complaint("it continues");
     // Without a leader a put waits. Reading the new key shows when there is one.
-    wait_for("a new leader", SETTLE_TIMEOUT, || {
-        (urdctl(&endpoints, &["get", "a"]).code == Some(0)).then_some(())
+    wait_until("a new leader", SETTLE_TIMEOUT, || {
+        urdctl(&endpoints, &["get", "a"]).code == Some(0)
     });
     urdctl(&endpoints, &["put", "a", "2"]).expect(0);
     assert_eq!(watch.lines(3), ["PUT", "a", "2"]);

@@ -30,7 +30,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use urd_tools::process::Child;
 
-use crate::harness::{built, etcdctl_path, wait_for};
+use crate::harness::{built, etcdctl_path, wait_until};
 
 /// Limit of a command on a busy CI machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -92,9 +92,7 @@ impl Ctl {
         // A command that does not read its input causes a broken pipe.
         let writer = std::thread::spawn(move || stdin.write_all(&input).ok());
         let waiter = std::thread::spawn(move || child.wait_with_output());
-        wait_for(&format!("the end of {command:?}"), TIMEOUT, || {
-            waiter.is_finished().then_some(())
-        });
+        wait_until(&format!("the end of {command:?}"), TIMEOUT, || waiter.is_finished());
         writer.join().expect("the thread that writes standard input");
         let output = waiter.join().expect("the thread that waits").expect("wait for a child");
         Printed { code: output.status.code(), stdout: output.stdout, stderr: output.stderr }

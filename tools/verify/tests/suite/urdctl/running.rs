@@ -1,7 +1,7 @@
 //! Commands that run until interrupted: `watch`, `lock`, `elect`, `lease keep-alive`, `make-mirror`.
 
 use super::{Ctl, Running, urdctl};
-use crate::harness::{Program, SETTLE_TIMEOUT, Server, wait_for};
+use crate::harness::{Program, SETTLE_TIMEOUT, Server, wait_until};
 
 fn subject() -> (Server, String) {
     let server = Server::start_fresh(Program::Subject);
@@ -62,8 +62,8 @@ fn a_lock_is_held_by_one() {
     assert_eq!(first.line(), "");
     let mut second = Running::urdctl(&endpoint, &["lock", "name"]);
     let waiting = || urdctl(&endpoint, &["get", "name/", "--prefix", "--keys-only"]).expect(0);
-    wait_for("the second to stand in the queue", SETTLE_TIMEOUT, || {
-        (waiting().split_whitespace().count() == 2).then_some(())
+    wait_until("the second to stand in the queue", SETTLE_TIMEOUT, || {
+        waiting().split_whitespace().count() == 2
     });
     // etcdctl and urdctl wait for each other's locks.
     let mut third = Running::start(
@@ -71,8 +71,8 @@ fn a_lock_is_held_by_one() {
             .command(&[("ETCDCTL_API", "3"), ("ETCDCTL_ENDPOINTS", &endpoint)])
             .args(["lock", "name"]),
     );
-    wait_for("the third to stand in the queue", SETTLE_TIMEOUT, || {
-        (waiting().split_whitespace().count() == 3).then_some(())
+    wait_until("the third to stand in the queue", SETTLE_TIMEOUT, || {
+        waiting().split_whitespace().count() == 3
     });
     assert!(second.lines.try_recv().is_err(), "two hold one lock");
     assert_eq!(first.interrupt(), Some(0));
@@ -118,8 +118,8 @@ fn an_election_has_one_leader() {
     assert_eq!(listener.lines(2), [&key[..], "first"]);
     let mut second = Running::urdctl(&endpoint, &["elect", "office", "second"]);
     let keys = || urdctl(&endpoint, &["get", "office/", "--prefix", "--keys-only"]).expect(0);
-    wait_for("the second to stand in the queue", SETTLE_TIMEOUT, || {
-        (keys().split_whitespace().count() == 2).then_some(())
+    wait_until("the second to stand in the queue", SETTLE_TIMEOUT, || {
+        keys().split_whitespace().count() == 2
     });
     assert!(second.lines.try_recv().is_err(), "two are elected");
     assert_eq!(first.interrupt(), Some(0));
@@ -137,8 +137,8 @@ fn an_interrupted_waiter_leaves_the_queue() {
     let mut second = Running::urdctl(&endpoint, &["lock", "name"]);
     let keys = || urdctl(&endpoint, &["get", "name/", "--prefix", "--keys-only"]).expect(0);
     let queue = |length: usize| {
-        wait_for("the queue's length", SETTLE_TIMEOUT, || {
-            (keys().split_whitespace().count() == length).then_some(())
+        wait_until("the queue's length", SETTLE_TIMEOUT, || {
+            keys().split_whitespace().count() == length
         });
     };
     queue(2);
@@ -172,8 +172,8 @@ fn a_mirror_copies_all_changes() {
     let mirror =
         Running::urdctl(&from, &["make-mirror", &to, "--prefix=a/", "--dest-prefix=copy/"]);
     let expect = |pairs: &str| {
-        wait_for(&format!("{pairs:?} at the destination"), SETTLE_TIMEOUT, || {
-            (urdctl(&to, &["get", "", "--prefix"]).expect(0) == pairs).then_some(())
+        wait_until(&format!("{pairs:?} at the destination"), SETTLE_TIMEOUT, || {
+            urdctl(&to, &["get", "", "--prefix"]).expect(0) == pairs
         });
     };
     expect("copy/1\none\ncopy/2\ntwo\n");

@@ -120,12 +120,11 @@ fn keys_expire_after_their_ttl() {
         run(Ctl::Urdctl, &server, &["set", "/tempkey", "gone with wind", "--ttl", "1"]).expect(0),
         "gone with wind\n"
     );
-    wait_for("the key to be gone", EXPIRY_TIMEOUT, || {
+    let printed = wait_for("the key to be gone", EXPIRY_TIMEOUT, || {
         let printed = run(Ctl::Urdctl, &server, &["get", "/tempkey"]);
-        (printed.code == Some(4)).then(|| {
-            assert!(printed.stderr().starts_with("Error:  100: Key not found (/tempkey) ["))
-        })
+        if printed.code == Some(4) { Some(printed) } else { None }
     });
+    assert!(printed.stderr().starts_with("Error:  100: Key not found (/tempkey) ["));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::pair::{ANSWER_TIMEOUT, Asked, Pair, set};
 use crate::harness::http::Answer;
-use crate::harness::{Cluster, Launch, Program, wait_for};
+use crate::harness::{Cluster, Launch, Program, wait_until};
 
 const ROOT: &str = "Basic cm9vdDpwdw==";
 const NEW_ROOT: &str = "Basic cm9vdDpuZXc=";
@@ -260,7 +260,7 @@ fn users_and_roles_survive_a_restart() {
     server.kill();
     server.restart();
     let endpoint = server.endpoint();
-    wait_for("a leader", ANSWER_TIMEOUT, || is_guarded(&endpoint).then_some(()));
+    wait_until("a leader", ANSWER_TIMEOUT, || is_guarded(&endpoint));
 }
 
 #[tokio::test]
@@ -270,8 +270,8 @@ async fn changes_of_users_apply_on_all_members() {
     set(&endpoint, "/foo/a", "1");
     enable(&endpoint);
     let all = |what: &str, is: &dyn Fn(&str) -> bool| {
-        wait_for(what, ANSWER_TIMEOUT, || {
-            cluster.endpoints().iter().all(|endpoint| is(endpoint)).then_some(())
+        wait_until(what, ANSWER_TIMEOUT, || {
+            cluster.endpoints().iter().all(|endpoint| is(endpoint))
         });
     };
     all("all members to judge", &is_guarded);

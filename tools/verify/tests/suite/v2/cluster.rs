@@ -6,7 +6,7 @@ use super::pair::{ANSWER_TIMEOUT, Asked, index, index_at, set};
 use crate::harness::http::{self, Answer, RawRequest};
 use crate::harness::{
     Cluster, FEW_ENTRIES, Launch, MANY_PUTS, Program, STEADY_LEADER, assert_logged, try_wait_for,
-    wait_for,
+    wait_for, wait_until,
 };
 
 const FLAGS: &[&str] = &["--enable-v2=true"];
@@ -23,7 +23,7 @@ fn until_equal(cluster: &Cluster) -> (u64, String) {
     wait_for("all members to have the same", ANSWER_TIMEOUT, || {
         let states: Vec<_> = endpoints.iter().map(|endpoint| state(endpoint)).collect();
         let first = states.first()?.clone();
-        states.iter().all(|state| *state == first).then_some(first)
+        if states.iter().all(|state| *state == first) { Some(first) } else { None }
     })
 }
 
@@ -62,7 +62,10 @@ fn try_set(endpoint: &str, key: &str, value: &str) -> Option<Answer> {
         body: body.as_bytes(),
     };
     let answer = http::exchange(endpoint, Duration::from_secs(10), &request).ok()?;
-    matches!(answer.status, 200 | 201).then_some(answer)
+    match answer.status {
+        200 | 201 => Some(answer),
+        _ => None,
+    }
 }
 
 /// After the leader's death the others have all data, and the index continues.
@@ -135,11 +138,11 @@ async fn members_count_their_traffic() {
         serde_json::from_str(&statistics).expect("JSON")
     };
     // The numbers are updated at intervals.
-    wait_for("appends and round trips", ANSWER_TIMEOUT, || {
-        let sent = ask(&leader, "self")["sendAppendRequestCnt"].as_u64()?;
-        let received = ask(&follower, "self")["recvAppendRequestCnt"].as_u64()?;
+    wait_until("appends and round trips", ANSWER_TIMEOUT, || {
+        let sent = ask(&leader, "self")["sendAppendRequestCnt"].as_u64().unwrap_or(0);
+        let received = ask(&follower, "self")["recvAppendRequestCnt"].as_u64().unwrap_or(0);
         let statistics = ask(&leader, "leader");
-        let followers = statistics["followers"].as_object()?;
+        let Some(followers) = statistics["followers"].as_object() else { return false };
         let times = |name: &str| -> Vec<f64> {
             let latency = followers.values().map(|follower| &follower["latency"][name]);
             latency.filter_map(serde_json::Value::as_f64).collect()
@@ -148,7 +151,7 @@ async fn members_count_their_traffic() {
         let are_told = followers.len() == 2
             && followers.values().all(|follower| follower["counts"]["success"].as_u64() > Some(0))
             && times("current").iter().chain(&times("average")).all(|time| *time > 0.0);
-        (sent >= 20 && received >= 10 && are_told && in_order).then_some(())
+        sent >= 20 && received >= 10 && are_told && in_order
     });
 }
 
@@ -170,7 +173,7 @@ async fn nodes_expire_on_all_members() {
     let (expired, body) = wait_for("all to expire on all members", ANSWER_TIMEOUT, || {
         let (index, body) = until_equal(&cluster);
         let is_over = !body.contains("\"/dir") && !body.contains("\"/brief/");
-        is_over.then_some((index, body))
+        if is_over { Some((index, body)) } else { None }
     });
     assert!(body.contains("\"/stays\""), "{body}");
     // All members have the same events.

@@ -8,7 +8,7 @@ use std::thread;
 use urd_tools::process::Child;
 
 use super::pair::{ANSWER_TIMEOUT, Asked, Pair, replace_after, set};
-use crate::harness::{etcdctl_path, wait_for};
+use crate::harness::{etcdctl_path, wait_until};
 
 /// One command per line, in the words of a shell. They run in order.
 const COMMANDS: &str = r#"
@@ -189,10 +189,10 @@ fn a_key_expires_after_its_ttl() {
     for endpoint in [&pair.etcd, &pair.subject] {
         let run = |words: &[&str]| etcdctl(endpoint, words).output().expect("run etcdctl");
         assert!(run(&["set", "/tempkey", "gone with wind", "--ttl", "1"]).status.success());
-        wait_for("the key to be gone", ANSWER_TIMEOUT, || {
+        wait_until("the key to be gone", ANSWER_TIMEOUT, || {
             let got = run(&["get", "/tempkey"]);
             let printed = String::from_utf8_lossy(&got.stderr);
-            printed.contains("Error:  100: Key not found (/tempkey)").then_some(())
+            printed.contains("Error:  100: Key not found (/tempkey)")
         });
         let events = run(&["watch", "--after-index", "3", "/tempkey"]);
         assert_eq!(String::from_utf8_lossy(&events.stdout), "gone with wind\n");
@@ -205,9 +205,9 @@ fn until_waiting(endpoint: &str) {
 }
 
 fn until_watchers_are(endpoint: &str, count: usize) {
-    wait_for("those who wait for an event", ANSWER_TIMEOUT, || {
+    wait_until("those who wait for an event", ANSWER_TIMEOUT, || {
         let counted = Asked::new("GET", "/v2/stats/store").send(endpoint);
-        counted.body.contains(&format!("\"watchers\":{count}}}")).then_some(())
+        counted.body.contains(&format!("\"watchers\":{count}}}"))
     });
 }
 

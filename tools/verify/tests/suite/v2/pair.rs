@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::harness::http::{self, Answer, Poll, RawRequest};
-use crate::harness::{Cluster, Launch, Program, STEADY_LEADER, Server, wait_for};
+use crate::harness::{Cluster, Launch, Program, STEADY_LEADER, Server, wait_until};
 
 /// Time for a response on a cold, busy machine.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -99,14 +99,16 @@ pub(super) struct Pair {
 impl Pair {
     /// Starts a single member of each.
     pub(super) fn start(arguments: &[&str]) -> Pair {
-        let [etcd, subject] = [Program::Etcd, Program::Subject].map(|program| {
+        let start = |program| {
             let mut launch = Launch::new(program).argument("--enable-v2=true");
             for argument in arguments {
                 launch = launch.argument(*argument);
             }
             launch.start()
-        });
-        let endpoints = (etcd.endpoint(), subject.endpoint());
+        };
+        let etcd = start(Program::Etcd);
+        let subject = start(Program::Subject);
+        let endpoints = [etcd.endpoint(), subject.endpoint()];
         Pair::of([Servers::One(etcd), Servers::One(subject)], endpoints)
     }
 
@@ -115,15 +117,12 @@ impl Pair {
         // etcd loses forwarded writes in an election.
         let etcd = Cluster::start(Program::Etcd, 3, &["--enable-v2=true", STEADY_LEADER]);
         let subject = Cluster::start(Program::Subject, 3, &["--enable-v2=true"]);
-        let mut endpoints = Vec::new();
-        for cluster in [&etcd, &subject] {
-            endpoints.push(cluster.endpoint(&cluster.follower().await));
-        }
-        let [of_etcd, of_subject] = endpoints.try_into().expect("one each");
-        Pair::of([Servers::Three(etcd), Servers::Three(subject)], (of_etcd, of_subject))
+        let of_etcd = etcd.endpoint(&etcd.follower().await);
+        let of_subject = subject.endpoint(&subject.follower().await);
+        Pair::of([Servers::Three(etcd), Servers::Three(subject)], [of_etcd, of_subject])
     }
 
-    fn of(servers: [Servers; 2], (etcd, subject): (String, String)) -> Pair {
+    fn of(servers: [Servers; 2], [etcd, subject]: [String; 2]) -> Pair {
         for endpoint in [&etcd, &subject] {
             wait_until_settled(endpoint);
         }
@@ -185,13 +184,12 @@ impl Pair {
 
 /// After their start, members of etcd write their names and the cluster's version to the v2 store.
 fn wait_until_settled(endpoint: &str) {
-    wait_for("the members' names and the cluster's version", ANSWER_TIMEOUT, || {
-        let version = http::get(endpoint, "/version").ok()?;
-        let members = http::get(endpoint, "/v2/members").ok()?;
-        let is_settled = !version.body.contains("not_decided")
+    wait_until("the members' names and the cluster's version", ANSWER_TIMEOUT, || {
+        let Ok(version) = http::get(endpoint, "/version") else { return false };
+        let Ok(members) = http::get(endpoint, "/v2/members") else { return false };
+        !version.body.contains("not_decided")
             && !version.body.contains("3.0.0")
-            && !members.body.contains("\"name\":\"\"");
-        is_settled.then_some(())
+            && !members.body.contains("\"name\":\"\"")
     });
 }
 
@@ -206,12 +204,13 @@ fn differences(expected: &Answer, found: &Answer, is_sorted: bool) -> Option<Str
     };
     let of_etcd = view(expected);
     let of_subject = view(found);
-    (of_etcd != of_subject).then(|| {
-        format!(
-            "etcd:    {of_etcd:?}\nsubject: {of_subject:?}\netcd's body:    {}\nsubject's body: {}",
-            expected.body, found.body
-        )
-    })
+    if of_etcd == of_subject {
+        return None;
+    }
+    Some(format!(
+        "etcd:    {of_etcd:?}\nsubject: {of_subject:?}\netcd's body:    {}\nsubject's body: {}",
+        expected.body, found.body
+    ))
 }
 
 fn headers(answer: &Answer) -> Vec<(String, String)> {

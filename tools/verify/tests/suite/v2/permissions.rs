@@ -116,8 +116,8 @@ async fn each_route_allows_and_refuses_the_users_that_etcd_does() {
     for page in PAGES {
         for (name, authorization) in CALLERS {
             let asked = by(Asked::new("GET", page), authorization);
-            let [expected, found] =
-                [&pair.etcd, &pair.subject].map(|endpoint| asked.send(endpoint).status);
+            let expected = asked.send(&pair.etcd).status;
+            let found = asked.send(&pair.subject).status;
             assert_eq!(expected, found, "{page} by {name}: etcd's status, and the subject's");
         }
     }

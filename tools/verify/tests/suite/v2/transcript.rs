@@ -252,8 +252,8 @@ fn statistics_have_the_same_names() {
     let names = |body: &str| -> Vec<String> {
         body.split('"').skip(1).step_by(2).map(str::to_owned).collect()
     };
-    let [of_etcd, of_subject] =
-        [&pair.etcd, &pair.subject].map(|endpoint| get("/v2/stats/store").send(endpoint));
+    let of_etcd = get("/v2/stats/store").send(&pair.etcd);
+    let of_subject = get("/v2/stats/store").send(&pair.subject);
     assert_eq!(names(&of_etcd.body), names(&of_subject.body));
     let counted: serde_json::Value = serde_json::from_str(&of_subject.body).expect("JSON");
     assert_eq!(counted["compareAndSwapSuccess"], 1);

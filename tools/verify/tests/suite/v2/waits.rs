@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::pair::{ANSWER_TIMEOUT, Asked, Pair, index, set};
 use crate::harness::http::Poll;
-use crate::harness::{Launch, Program, Server, wait_for};
+use crate::harness::{Launch, Program, Server, wait_until};
 
 const MANY: usize = 1000;
 
@@ -24,7 +24,7 @@ fn watchers(endpoint: &str) -> usize {
 }
 
 fn until_watchers(endpoint: &str, count: usize) {
-    wait_for("so many who wait", ANSWER_TIMEOUT, || (watchers(endpoint) == count).then_some(()));
+    wait_until("so many who wait", ANSWER_TIMEOUT, || watchers(endpoint) == count);
 }
 
 /// One set ends a thousand long polls for its key.
