@@ -175,7 +175,7 @@ step format cargo fmt --all --check
 if [ "${1:-}" = fast ]; then
     step lint cargo clippy --workspace --lib --bins --locked -- -D warnings
     step test cargo test --workspace --lib --bins --locked
-    step tidy cargo test -p urd-verify --test tidy --locked
+    step tidy cargo test -p urd-tidy --locked
 elif [ "${1:-}" = kubernetes ]; then
     step protoc install_packages protobuf
     step install tools/kubernetes/install

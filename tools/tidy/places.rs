@@ -1,0 +1,125 @@
+//! Rules about the files in which a word may stand.
+
+use crate::source::{Source, check, line};
+
+/// Words whose use could make the data of two members differ, or bind the state machine to an operating system.
+const FORBIDDEN_IN_THE_STATE_MACHINE: &[&str] = &[
+    "glommio",
+    "tokio",
+    "http",
+    "h2",
+    "hyper",
+    "grpc",
+    "tonic",
+    "TcpStream",
+    "TcpListener",
+    "UdpSocket",
+    "Instant",
+    "SystemTime",
+    "sleep",
+    "fastrand",
+    "rand",
+    "getrandom",
+    "HashMap",
+    "HashSet",
+    "RandomState",
+    "File",
+    "fs",
+    "env",
+];
+
+/// The files of the state machine that may name them. Checkpoints are written through the disk's seam, and mapped.
+pub const FILES_WITH_IO: &[&str] = &[
+    "src/engine/directory.rs",
+    "src/engine/map.rs",
+    "src/engine/transfer.rs",
+    "src/store/storage/downgrade.rs",
+    "src/store/tree/import.rs",
+    "src/store/tree/map.rs",
+];
+
+/// Programs with `test = false`, which spares building them twice.
+pub const PROGRAMS_WITHOUT_TESTS: &[&str] =
+    &["src/main.rs", "benches/src/bin/", "tools/verify/src/bin/"];
+
+/// Files that may have `unsafe` code, and why.
+pub const UNSAFE_FILES: &[&str] = &[
+    "wal/src/disk/map.rs",               // mapped log segments, read at recovery
+    "src/engine/map.rs",                 // the mapped files of the store; prefetch instructions
+    "src/server/repair/restart.rs",      // the handler of SIGBUS
+    "wal/src/disk/ring.rs",              // writes and reads of the engine's files on a ring
+    "src/store/tree/map.rs",             // the mapped checkpoint of an earlier release
+    "src/runtime/allocator.rs",          // an option of mimalloc that its crate does not offer
+    "src/runtime/polled.rs",             // descriptors registered with tokio
+    "src/runtime/ring/buffers.rs",       // memory that is shared with the kernel
+    "src/runtime/ring/driver.rs",        // the read of an eventfd
+    "src/runtime/ring/inbound.rs",       // receives on the ring
+    "src/runtime/ring/once.rs",          // polls and writes on the ring
+    "src/runtime/ring/outbound.rs",      // sends on the ring
+    "src/runtime/ring/queue.rs",         // requests that name memory for the kernel
+    "src/runtime/usage.rs",              // getrusage, which rustix lacks
+    "tools/verify/src/fuzz/counters.rs", // the compiler's counters of edges, in a build for coverage only
+];
+
+pub fn api_versions_do_not_meet(source: &Source<'_>) -> Vec<String> {
+    let other = match source.path {
+        path if path.starts_with("src/api/v2/") => "v3",
+        path if path.starts_with("src/api/v3/") => "v2",
+        _ => return Vec::new(),
+    };
+    let what = "api/v2 and api/v3 do not know each other";
+    source.find(&[other]).iter().map(|word| source.complaint(line(word.span()), what)).collect()
+}
+
+pub fn the_state_machine_is_pure(source: &Source<'_>) -> Vec<String> {
+    let is_inside = source.path.starts_with("src/engine/") || source.path.starts_with("src/store/");
+    if !is_inside || FILES_WITH_IO.contains(&source.path) {
+        return Vec::new();
+    }
+    let mut complaints = Vec::new();
+    for word in source.find(FORBIDDEN_IN_THE_STATE_MACHINE) {
+        let line = line(word.span());
+        if line <= source.product_lines() {
+            let what = format!("the state machine may not name {word}");
+            complaints.push(source.complaint(line, &what));
+        }
+    }
+    complaints
+}
+
+pub fn unsafe_stays_inside(source: &Source<'_>) -> Vec<String> {
+    if UNSAFE_FILES.contains(&source.path) {
+        return Vec::new();
+    }
+    let words = source.find(&["unsafe", "unsafe_code"]);
+    let what = "unsafe outside of UNSAFE_FILES";
+    words.iter().map(|word| source.complaint(line(word.span()), what)).collect()
+}
+
+pub fn tests_run(source: &Source<'_>) -> Vec<String> {
+    if !PROGRAMS_WITHOUT_TESTS.iter().any(|path| source.path.starts_with(path)) {
+        return Vec::new();
+    }
+    let lines: Vec<&str> = source.text.lines().collect();
+    let what = "its program has `test = false`: move the test to the library";
+    let numbers = source.find(&["test"]).into_iter().map(|word| line(word.span()));
+    numbers
+        .filter(|number| lines[number - 1].contains("test]"))
+        .map(|number| source.complaint(number, what))
+        .collect()
+}
+
+#[test]
+fn words_in_wrong_files_are_seen() {
+    let rule = api_versions_do_not_meet;
+    check(rule, "src/api/v2/keys.rs", "use crate::request;", "use crate::v3::kv;");
+    let rule = the_state_machine_is_pure;
+    check(rule, "src/store/a.rs", "use std::BTreeMap;", "use std::HashMap;");
+    check(rule, "src/store/a.rs", "/// No Instant.\nfn f() {}", "fn f() { g!(Instant::now()) }");
+    check(rule, "src/engine/a.rs", "const A: &str = \"rand\";", "use fastrand::u8;");
+    check(rule, "src/engine/a.rs", "use a;\n#[cfg(test)]\nmod tests { use fs; }", "use fs;");
+    let rule = unsafe_stays_inside;
+    check(rule, "a.rs", "const A: &str = \"unsafe\";", "fn f() { unsafe { read(p) } }");
+    check(rule, "a.rs", "#![deny(warnings)]", "#![allow(unsafe_code)]");
+    check(tests_run, "src/main.rs", "// no #[test]\nfn test() {}", "#[test]\nfn f() {}");
+}
