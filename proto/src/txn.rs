@@ -191,6 +191,8 @@ fn decode_op<M: Nesting>(mut message: Bytes) -> Option<M::Op> {
 /// Consumes the length and content of a protobuf field whose tag was read. `None` if it is not length-delimited, or truncated.
 fn split_content(wire_type: WireType, message: &mut Bytes) -> Option<Bytes> {
     let length = usize::try_from(decode_varint(message).ok()?).ok()?;
-    let is_whole = wire_type == WireType::LengthDelimited && length <= message.len();
-    is_whole.then(|| message.split_to(length))
+    if wire_type != WireType::LengthDelimited || length > message.len() {
+        return None;
+    }
+    Some(message.split_to(length))
 }

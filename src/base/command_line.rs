@@ -65,8 +65,15 @@ pub fn commands_first(program: &Command, line: Vec<OsString>) -> Vec<OsString> {
 
 /// The subcommand called `name`, or else the only one that begins with `name`. `None` if there is none, or several.
 fn subcommand<'a>(command: &'a Command, name: &str) -> Option<&'a Command> {
+    if let Some(exact) = command.find_subcommand(name) {
+        return Some(exact);
+    }
     let mut longer = command.get_subcommands().filter(|inner| inner.get_name().starts_with(name));
-    command.find_subcommand(name).or(longer.next().filter(|_| longer.next().is_none()))
+    let first = longer.next()?;
+    if longer.next().is_some() {
+        return None;
+    }
+    Some(first)
 }
 
 /// Whether `word` is a flag of `command`, or of a command in it, whose value is the next word.

@@ -147,7 +147,10 @@ impl History {
             let revision = Revision(bytes.try_get_i64_le().ok()?);
             branches.push(Branch { parent, index, revision });
         }
-        bytes.is_empty().then_some(Self { origin, timeline, branches })
+        if bytes.has_remaining() {
+            return None;
+        }
+        Some(Self { origin, timeline, branches })
     }
 }
 

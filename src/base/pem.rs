@@ -56,10 +56,14 @@ impl<'a> File<'a> {
             let line = line.trim_end_matches([' ', '\t']);
             let label = |start: &str| line.strip_prefix(start)?.strip_suffix("-----");
             if let Some(label) = label("-----BEGIN ") {
-                let new =
-                    Block { label: label.to_owned(), headers: Vec::new(), contents: Vec::new() };
-                file.damage = open.replace(new).map(|_| NO_END).or(file.damage);
-            } else if let Some(block) = open.take_if(|_| line.starts_with("-----END ")) {
+                if open.is_some() {
+                    file.damage = Some(NO_END);
+                }
+                let label = label.to_owned();
+                open = Some(Block { label, headers: Vec::new(), contents: Vec::new() });
+            } else if line.starts_with("-----END ")
+                && let Some(block) = open.take()
+            {
                 match BASE64.decode(&block.contents) {
                     _ if label("-----END ") != Some(&block.label) => file.damage = Some(NO_END),
                     Ok(contents) => file.blocks.push(Block { contents, ..block }),
@@ -73,7 +77,9 @@ impl<'a> File<'a> {
                 }
             }
         }
-        file.damage = open.map(|_| NO_END).or(file.damage);
+        if open.is_some() {
+            file.damage = Some(NO_END);
+        }
         file
     }
 

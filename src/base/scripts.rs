@@ -43,7 +43,9 @@ fn replay_one<R: Runner>(script: &str, mut runner: R) -> String {
             while let Some(more) = lines.next_if(|line| line.starts_with(">   ")) {
                 command.push(&more[2..]);
             }
-            command.iter().for_each(|line| replayed += &format!("> {line}\n"));
+            for line in &command {
+                replayed += &format!("> {line}\n");
+            }
             replayed += &runner.run(&command);
         } else if line.is_empty() || line.starts_with('#') {
             replayed += &format!("{line}\n");

@@ -162,8 +162,9 @@ impl Range {
     /// The highest version that is in both ranges, or `None` if they do not overlap.
     #[must_use]
     pub fn common(self, other: Self) -> Option<Version> {
+        let lowest = self.lowest.max(other.lowest);
         let highest = self.highest.min(other.highest);
-        (highest >= self.lowest.max(other.lowest)).then_some(highest)
+        if lowest <= highest { Some(highest) } else { None }
     }
 }
 

@@ -116,9 +116,13 @@ impl Choice {
 
     /// Advice for the operator on how to enable io_uring. `None` if it is in use.
     pub fn advice(&self) -> Option<String> {
-        let chosen = || "--io=epoll is set: --io=auto uses io_uring where it is allowed".to_owned();
-        (self.io == Io::Epoll)
-            .then(|| self.obstacle.as_ref().map_or_else(chosen, NoRing::to_string))
+        if self.io != Io::Epoll {
+            return None;
+        }
+        Some(match &self.obstacle {
+            Some(obstacle) => obstacle.to_string(),
+            None => "--io=epoll is set: --io=auto uses io_uring where it is allowed".to_owned(),
+        })
     }
 
     fn log(&self) {

@@ -160,15 +160,18 @@ impl Drop for Pool {
 /// Sets the calling thread's CPU affinity to `cpus`. After an error the affinity is unchanged.
 pub fn place(cpus: &[usize]) -> io::Result<()> {
     let mut set = CpuSet::new();
-    cpus.iter().for_each(|&cpu| set.set(cpu));
+    for &cpu in cpus {
+        set.set(cpu);
+    }
     Ok(sched_setaffinity(None, &set)?)
 }
 
 /// Runs `work` on this thread with its affinity widened to `cpus`, so that threads which `work` starts are not pinned.
 pub fn unpinned<T>(cpus: &[usize], work: impl FnOnce() -> T) -> T {
-    let before = sched_getaffinity(None).ok().filter(|_| place(cpus).is_ok());
+    let Ok(before) = sched_getaffinity(None) else { return work() };
+    let is_widened = place(cpus).is_ok();
     let result = work();
-    if let Some(Err(error)) = before.map(|before| sched_setaffinity(None, &before)) {
+    if is_widened && let Err(error) = sched_setaffinity(None, &before) {
         tracing::warn!("cannot pin a thread to its CPU again: {error}");
     }
     result

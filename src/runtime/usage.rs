@@ -31,10 +31,12 @@ impl Usage {
     #[allow(unsafe_code)]
     fn of(who: c_int) -> Option<Self> {
         let mut usage = MaybeUninit::<libc::rusage>::zeroed();
-        // SAFETY: the kernel writes only `usage`. That has only integers, so any bytes are valid.
-        let usage = unsafe {
-            (libc::getrusage(who, usage.as_mut_ptr()) == 0).then(|| usage.assume_init())
-        }?;
+        // SAFETY: the kernel writes only `usage`.
+        if unsafe { libc::getrusage(who, usage.as_mut_ptr()) } != 0 {
+            return None;
+        }
+        // SAFETY: `usage` has only integers, so any bytes are valid.
+        let usage = unsafe { usage.assume_init() };
         let major_faults = usage.ru_majflt.cast_unsigned();
         // Assume at least one page read for each major fault, since some kernels do not count reads in `ru_inblock`.
         let pages_read = major_faults.max(usage.ru_inblock.cast_unsigned() / BLOCKS_PER_PAGE);

@@ -567,7 +567,7 @@ impl<D: Disk> Log<D> {
 
     /// The snapshot index at which [`Log::restart`] has dropped all entries, if no write has recorded that yet.
     fn pending_restart(&self) -> Option<u64> {
-        self.restart_pending.then(|| self.index.last())
+        if self.restart_pending { Some(self.index.last()) } else { None }
     }
 
     fn space_for(&self, bytes: usize, purpose: Use) -> Result<Target, AppendError> {
@@ -688,7 +688,7 @@ impl<D: Disk> Log<D> {
         let disk = self.disk.clone();
         let id = tail.header.id;
         let latch = Latch(Some(self.failed.clone()));
-        let space = self.space.is_awaited.get().then(|| self.space.clone());
+        let space = if self.space.is_awaited.get() { Some(self.space.clone()) } else { None };
         async move {
             let at = u64::from(offset);
             let bytes = buffer.as_ref().len();

@@ -415,8 +415,10 @@ pub(crate) fn check_end<D: ReadDisk>(
 /// The segment to name in a report: the one in which the valid log ends, or the next one if that has lost its first write.
 fn place_of(scan: &Scan) -> Option<&SegmentScan> {
     let next = scan.later.first();
-    let headless = next.filter(|_| scan.next == Next::Headless);
-    headless.or(scan.chain.last()).or(next)
+    if scan.next == Next::Headless && next.is_some() {
+        return next;
+    }
+    scan.chain.last().or(next)
 }
 
 fn found(scan: &Scan) -> String {
@@ -424,8 +426,10 @@ fn found(scan: &Scan) -> String {
         return "nothing".to_owned();
     };
     let mut found = format!("{} ({})", tail.place, tail.fault);
-    let astray = scan.later.iter().filter(|_| !scan.chain.is_empty());
-    if let Some((id, link)) = astray.filter_map(|other| Some((other.id(), other.link?))).next() {
+    if !scan.chain.is_empty()
+        && let Some((id, link)) =
+            scan.later.iter().find_map(|other| Some((other.id(), other.link?)))
+    {
         found += &format!(
             ", and segment {id} which follows checksum {:08x} at {} instead of {:08x} at {}",
             link.previous,

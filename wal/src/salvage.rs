@@ -36,7 +36,10 @@ impl Fragment {
     fn apply(&mut self, frame: &Frame<'_>) {
         let base = match frame.kind {
             Kind::Write | Kind::Start => return,
-            Kind::HardState => return self.hard_state = Some(frame.payload.to_vec()),
+            Kind::HardState => {
+                self.hard_state = Some(frame.payload.to_vec());
+                return;
+            }
             Kind::Restart => frame.index,
             Kind::Entry => frame.index.saturating_sub(1),
         };
@@ -46,7 +49,9 @@ impl Fragment {
             self.base = base;
             self.entries = Vec::new();
         }
-        self.entries.extend((frame.kind == Kind::Entry).then(|| frame.payload.to_vec()));
+        if frame.kind == Kind::Entry {
+            self.entries.push(frame.payload.to_vec());
+        }
     }
 }
 
@@ -107,7 +112,9 @@ impl Walk {
                 if frame.kind == Kind::Write && !follows {
                     self.fragments.push(Fragment { base: frame.index, ..Fragment::default() });
                 }
-                self.fragments.iter_mut().last().into_iter().for_each(|it| it.apply(&frame));
+                if let Some(fragment) = self.fragments.last_mut() {
+                    fragment.apply(&frame);
+                }
                 self.crc = frame.crc;
             }
         }
@@ -120,7 +127,10 @@ fn frames<'a>(bytes: &'a [u8], header: &SegmentHeader, head: WriteHead) -> Optio
     let first = Frame::decode(whole, header.salt).ok()?;
     let rest = inner_frames(whole, &first, header).ok()?.into_iter().map(|(_, frame)| frame);
     let all: Vec<_> = std::iter::once(first).chain(rest).collect();
-    all.iter().all(|frame| frame.index <= NUMBER_MAX).then_some(all)
+    if all.iter().any(|frame| frame.index > NUMBER_MAX) {
+        return None;
+    }
+    Some(all)
 }
 
 /// Removes all files of a log, durably.

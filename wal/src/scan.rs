@@ -162,13 +162,15 @@ pub(crate) fn scan(bytes: &[u8], header: SegmentHeader) -> SegmentScan {
         marker_after: None,
         highest: 0,
     };
-    (scan.place, scan.fault) = loop {
+    let (place, fault) = loop {
         let rest = bytes.get(scan.end() as usize..).unwrap_or_default();
         match next_write(rest, &scan) {
             Ok(write) => scan.accept(write),
             Err(end) => break end,
         }
     };
+    scan.place = place;
+    scan.fault = fault;
     scan.find_later_marker(bytes);
     scan
 }

@@ -80,7 +80,10 @@ impl Name {
 /// Parses a segment id exactly as [`SegmentId`] prints it: no sign, no upper case, so that no two names mean one id.
 fn parse_id(digits: &str) -> Option<SegmentId> {
     let id = SegmentId(u64::from_str_radix(digits, 16).ok()?);
-    (id.to_string() == digits && id.0 != 0).then_some(id)
+    if id.0 == 0 || id.to_string() != digits {
+        return None;
+    }
+    Some(id)
 }
 
 pub fn segment_name(id: SegmentId) -> String {

@@ -92,7 +92,10 @@ pub(super) fn decode(input: &[u8], output: &mut Vec<u8>) -> Option<()> {
     }
     let bits = length as u32;
     let padding_is_ones = code == (1 << bits) - 1;
-    (bits <= PADDING_BITS_MAX && padding_is_ones).then_some(())
+    if bits > PADDING_BITS_MAX || !padding_is_ones {
+        return None;
+    }
+    Some(())
 }
 
 #[cfg(test)]

@@ -105,10 +105,16 @@ fn plain_number(text: &str) -> Option<i64> {
 pub fn whole(text: &str) -> Option<i64> {
     let is_decimal = text.contains(|c: char| c.is_ascii_digit())
         && text.chars().all(|c| c.is_ascii_digit() || matches!(c, '.' | 'e' | 'E' | '+' | '-'));
-    let number: f64 = text.parse().ok().filter(|_| is_decimal)?;
+    if !is_decimal {
+        return None;
+    }
+    let number: f64 = text.parse().ok()?;
     // An `f64` is exact for whole numbers up to this one.
     const EXACT: f64 = (1_i64 << 53) as f64;
-    (number.fract() == 0.0 && number.abs() <= EXACT).then_some(number as i64)
+    if number.fract() != 0.0 || number.abs() > EXACT {
+        return None;
+    }
+    Some(number as i64)
 }
 
 /// Parses a duration such as `1d`, `2 weeks` or `1h 30min`. `None` if it is invalid or zero.

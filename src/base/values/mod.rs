@@ -97,10 +97,11 @@ pub fn nanoseconds(text: &str) -> Result<i64, String> {
 
 fn go_nanoseconds(text: &str) -> Option<i64> {
     let rest = text.strip_prefix(['-', '+']).unwrap_or(text);
-    if rest == "0" {
-        return Some(0);
-    }
-    let total = sum(rest, unit_nanoseconds).filter(|_| !rest.is_empty())?;
+    let total = match rest {
+        "" => return None,
+        "0" => 0,
+        _ => sum(rest, unit_nanoseconds)?,
+    };
     Some(if text.starts_with('-') { -total } else { total })
 }
 

@@ -69,7 +69,10 @@ impl Buffers {
 
     fn add(&self, buffers: u16) {
         let count = BUFFERS.min(self.count.get() + buffers);
-        (self.count.replace(count)..count).for_each(|id| self.provide(id));
+        let before = self.count.replace(count);
+        for id in before..count {
+            self.provide(id);
+        }
     }
 
     /// Takes the buffer `id`, into which the kernel has received `bytes`.

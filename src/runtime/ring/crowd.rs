@@ -78,7 +78,9 @@ mod tests {
         let mut sockets = [Period::default(); 1000];
         let mut delay_after = |busy: usize, time: Duration| {
             for _ in 0..10 {
-                sockets[..busy].iter_mut().for_each(|socket| crowd.record(socket));
+                for socket in &mut sockets[..busy] {
+                    crowd.record(socket);
+                }
             }
             now += time;
             crowd.begin_sleep(now)

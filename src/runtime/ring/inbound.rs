@@ -192,7 +192,9 @@ impl State {
 
     fn discard(&mut self, ring: &Ring) {
         if let Some(buffers) = ring.buffers() {
-            self.unread.drain(..).for_each(|filled| buffers.give_back(filled));
+            for filled in self.unread.drain(..) {
+                buffers.give_back(filled);
+            }
         }
     }
 

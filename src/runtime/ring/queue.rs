@@ -284,7 +284,9 @@ impl Drop for Ring {
                 std::mem::forget(self.buffers.take());
                 return;
             }
-            self.owners.borrow().iter().for_each(|(key, _)| self.cancel(Key(key)));
+            for (key, _) in self.owners.borrow().iter() {
+                self.cancel(Key(key));
+            }
             self.collect();
             if !self.owners.borrow().is_empty() {
                 std::thread::sleep(Duration::from_millis(1));

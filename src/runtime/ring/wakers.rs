@@ -81,7 +81,9 @@ impl Wakers {
         self.mailbox.is_asleep.store(false, SeqCst);
         // The bound keeps a thread that wakes without a pause from holding up the tasks.
         let bound = 2 * self.tasks.borrow().len();
-        self.posted.try_iter().take(bound).for_each(|slot| self.wake(slot));
+        for slot in self.posted.try_iter().take(bound) {
+            self.wake(slot);
+        }
     }
 
     /// Asks other threads to signal the eventfd with their next wake-up. Returns false if a task is runnable already.

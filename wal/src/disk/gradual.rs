@@ -108,9 +108,13 @@ mod tests {
     #[test]
     fn a_file_stays_whole_while_it_is_mapped_or_has_another_name() {
         let directory = tempfile::tempdir().unwrap();
-        let [mapped, linked, link, plain] =
-            ["mapped", "linked", "link", "plain"].map(|name| directory.path().join(name));
-        let [of_mapped, of_linked, of_plain] = [&mapped, &linked, &plain].map(|path| create(path));
+        let mapped = directory.path().join("mapped");
+        let linked = directory.path().join("linked");
+        let link = directory.path().join("link");
+        let plain = directory.path().join("plain");
+        let of_mapped = create(&mapped);
+        let of_linked = create(&linked);
+        let of_plain = create(&plain);
         let map = super::super::map::Mapped::open(&mapped, 0..BYTES).unwrap();
         fs::hard_link(&linked, &link).unwrap();
         for path in [&mapped, &linked, &plain] {

@@ -82,8 +82,10 @@ fn alignment(path: &Path) -> io::Result<Option<Alignment>> {
         && status.stx_mask & StatxFlags::DIOALIGN.bits() != 0
     {
         let offset = status.stx_dio_offset_align;
-        let memory = status.stx_dio_mem_align;
-        return Ok((offset > 0).then_some(Alignment { offset, memory }));
+        if offset == 0 {
+            return Ok(None);
+        }
+        return Ok(Some(Alignment { offset, memory: status.stx_dio_mem_align }));
     }
     // Without an alignment from `statx`, assume whole pages, provided that the file opens with `O_DIRECT`.
     let page = format::HEADER_AREA_BYTES;

@@ -31,12 +31,17 @@ impl Space {
 
     /// The last error of the writes that wait for space, if there are any.
     pub(super) fn error(&self) -> Option<String> {
-        self.has_waiting_writes().then(|| self.error.borrow().clone())
+        if !self.has_waiting_writes() {
+            return None;
+        }
+        Some(self.error.borrow().clone())
     }
 
     pub(super) fn wake_writes(&self) {
         self.attempt.set(self.attempt.get() + 1);
-        self.wakers.take().into_iter().for_each(Waker::wake);
+        for waker in self.wakers.take() {
+            waker.wake();
+        }
     }
 
     /// Retries a failed log write at each `Log::repeat_writes`, for as long as its error is a full disk.

@@ -167,7 +167,9 @@ fn as_many_spares_are_kept_as_the_last_trim_freed() {
     // Each entry takes a segment.
     let mut spares_after = |entries: u64| {
         let first = log.last_index() + 1;
-        (first..first + entries).for_each(|index| append(&mut log, index, index + 1, 0, 9000));
+        for index in first..first + entries {
+            append(&mut log, index, index + 1, 0, 9000);
+        }
         prepare(&mut log);
         log.trim_prefix(log.last_index());
         prepare(&mut log);
@@ -362,19 +364,27 @@ fn the_next_segment_is_filled_in_step_with_the_appends() {
         append(log, next, next + 1, 0, 32 << 10);
         prepare(log);
     };
-    (0..16).for_each(|_| append_32_kib(&mut log));
+    for _ in 0..16 {
+        append_32_kib(&mut log);
+    }
     assert!(is_filling(), "a quarter of the segment is used");
-    (0..16).for_each(|_| append_32_kib(&mut log));
+    for _ in 0..16 {
+        append_32_kib(&mut log);
+    }
     assert!(!is_filling(), "half of it is");
 
-    (0..33).for_each(|_| append_32_kib(&mut log));
+    for _ in 0..33 {
+        append_32_kib(&mut log);
+    }
     assert!(is_filling(), "the second segment has begun");
     let most = log.append_bytes_max() - 4096;
     assert!(!log.has_space(most));
     prepare(&mut log);
     assert!(log.has_space(most), "an append that waits gets the segment at once");
 
-    (0..66).for_each(|_| append_32_kib(&mut log));
+    for _ in 0..66 {
+        append_32_kib(&mut log);
+    }
     assert!(is_filling());
     block_on(log.close()).expect("closes");
     assert!(!is_filling());

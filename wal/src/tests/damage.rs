@@ -132,7 +132,12 @@ fn an_idle_log_writes_a_sync_marker() {
         assert!(log.sync_marker().is_none(), "a marker needs no marker");
         let is_last = *writes(&disk, &name).last().expect("a write") == (at, bytes);
         let is_first = at == format::data_offset(BLOCK) as usize;
-        ends[if is_first { 2 } else { usize::from(is_last) }] += 1;
+        let case = match (is_first, is_last) {
+            (false, false) => 0,
+            (false, true) => 1,
+            (true, _) => 2,
+        };
+        ends[case] += 1;
         for offset in [0, 17, 33, bytes / 2, bytes - 1] {
             let copy = disk.copy();
             copy.corrupt(&name, at + offset, 0x40);
@@ -346,7 +351,10 @@ fn a_header_is_refused_by_magic_then_version_then_checksum() {
     // A later version may have another layout after the version, so its checksum may differ, too.
     let magic = with(&|bytes| bytes[0..40].fill(b'x'));
     assert!(magic.contains("offset 0: found \"xxxxxxxx\"; expected \"urd-wal\\n\""), "{magic}");
-    let version = with(&|bytes| (bytes[8], bytes[17]) = (9, 9));
+    let version = with(&|bytes| {
+        bytes[8] = 9;
+        bytes[17] = 9;
+    });
     assert!(
         version.contains("log format 9") && version.contains(urd_base::version::NEWER),
         "{version}"

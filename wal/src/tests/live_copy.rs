@@ -18,7 +18,9 @@ struct Moments {
 fn moments() -> Moments {
     let disk = MemoryDisk::new(BLOCK);
     let (mut log, _) = open(&disk);
-    (1..4).for_each(|index| append(&mut log, index, index + 1, 0, 700));
+    for index in 1..4 {
+        append(&mut log, index, index + 1, 0, 700);
+    }
     let early = disk.copy();
     let early_end = log.durable_end();
     while log.durable_end().segment == early_end.segment {
@@ -64,7 +66,9 @@ fn a_missing_file_and_a_flipped_bit_are_refused() {
     let without = |disk: &MemoryDisk, end: Position| {
         let rest = MemoryDisk::new(BLOCK);
         let kept = disk.names().into_iter().filter(|name| *name != segment_name(end.segment));
-        kept.for_each(|name| rest.put(&name, disk.bytes(&name)));
+        for name in kept {
+            rest.put(&name, disk.bytes(&name));
+        }
         rest
     };
     assert!(last(&without(&late, late_end), late_end, true).is_err());
