@@ -98,7 +98,9 @@ impl Blob {
 
     /// Turns off the page checksums, so that a reader with its own checksums can read the intact parts of a damaged page.
     pub(crate) fn trusted(mut self) -> Self {
-        self.file.iter_mut().for_each(|file| file.is_trusted = true);
+        if let Some(file) = &mut self.file {
+            file.is_trusted = true;
+        }
         self
     }
 
@@ -128,8 +130,10 @@ impl Blob {
     /// Reads `range` of the blob's data without verifying page checksums, for a caller that has its own checksum.
     #[inline]
     pub(crate) fn unverified(&self, range: Range<usize>) -> Checked<&[u8]> {
-        let bytes = self.all().get(range.clone()).filter(|_| range.end <= self.body_bytes);
-        bytes.ok_or_else(|| self.damage(range.start, "a reference beyond the end of the file"))
+        match self.all().get(range.clone()) {
+            Some(bytes) if range.end <= self.body_bytes => Ok(bytes),
+            _ => Err(self.damage(range.start, "a reference beyond the end of the file")),
+        }
     }
 
     /// Reads `range` of the blob's data. Verifies a page's checksum at its first read, and at as many repeated reads as
@@ -161,18 +165,25 @@ impl Blob {
     pub(crate) fn verified(&self, range: Range<usize>) -> Checked<&[u8]> {
         let bytes = self.unverified(range.clone())?;
         if self.file.is_some() {
-            pages(&range).try_for_each(|page| self.verify_page(page))?;
+            for page in pages(&range) {
+                self.verify_page(page)?;
+            }
         }
         Ok(bytes)
     }
 
     /// Verifies that the bytes between the checksums and the trailer are zeros.
     pub(crate) fn verify_padding(&self) -> Checked<()> {
+        if self.file.is_none() {
+            return Ok(());
+        }
         let all = self.all();
         let begin = self.body_bytes + 4 * self.body_bytes.div_ceil(PAGE_BYTES);
-        let padding = self.file().map_or(&[][..], |_| &all[begin..all.len() - TRAILER_BYTES]);
-        let wrong = padding.iter().position(|byte| *byte != 0);
-        wrong.map_or(Ok(()), |at| Err(self.damage(begin + at, "a byte that should be zero is not")))
+        let padding = &all[begin..all.len() - TRAILER_BYTES];
+        match padding.iter().position(|byte| *byte != 0) {
+            Some(at) => Err(self.damage(begin + at, "a byte that should be zero is not")),
+            None => Ok(()),
+        }
     }
 
     /// Reads the last `bytes` bytes of the blob's data, which end before the file's page checksums and trailer.
@@ -202,8 +213,10 @@ impl Blob {
     pub(crate) fn read_if_missing(&self, range: &Range<usize>) -> Option<Read<'_>> {
         let Storage::Mapped(map) = &self.storage else { return None };
         let Range { start, end } = pages(&(range.start..range.end.min(self.body_bytes)));
-        let is_missing = start < end && !map.is_cached((end - 1) * PAGE_BYTES);
-        Some((is_missing.then(|| map.direct())??, start * PAGE_BYTES..end * PAGE_BYTES))
+        if start >= end || map.is_cached((end - 1) * PAGE_BYTES) {
+            return None;
+        }
+        Some((map.direct()?, start * PAGE_BYTES..end * PAGE_BYTES))
     }
 
     /// Asks the kernel to prefetch `range` of a mapped file into the page cache, without waiting for it.
@@ -243,8 +256,12 @@ fn pages(range: &Range<usize>) -> Range<usize> {
 /// Parses the trailer in `last`, the end of a file: the data's length and the checksum of the page checksums. `None` if invalid.
 fn trailer(last: &[u8]) -> Option<(usize, u32)> {
     let mut input = Input(last.last_chunk::<TRAILER_BYTES>()?);
-    let found = (usize::try_from(input.u64()?).ok()?, input.u32()?);
-    (input.0 == MAGIC).then_some(found)
+    let body_bytes = usize::try_from(input.u64()?).ok()?;
+    let fingerprint = input.u32()?;
+    if input.0 != MAGIC {
+        return None;
+    }
+    Some((body_bytes, fingerprint))
 }
 
 /// The length of a file's data without checksums and trailer, read from `last`, the file's end. `None` without a valid trailer.

@@ -8,7 +8,7 @@ use std::hash::{Hash, Hasher};
 use crate::blob::{Blob, Checked, PAGE_BYTES};
 use crate::change::ChangeId;
 use crate::damage::Damage;
-use crate::history::{Part, SLOT_BYTES, cost};
+use crate::history::{Change, Part, SLOT_BYTES, cost};
 use crate::index::Index;
 use crate::reader::{RECORD_BYTES, Reader, merged};
 use crate::run::Entry;
@@ -43,11 +43,14 @@ impl Reader {
 
     /// Verifies the files of the tables (leases, users and so on) if they are small, so that `Store::open` can report damage.
     pub fn verify_small_tables(&self) -> Result<(), Box<Damage>> {
-        let mut blobs = self.tables.runs.iter().map(|run| &run.blob);
+        let blobs = self.tables.runs.iter().map(|run| &run.blob);
         if blobs.clone().map(Blob::len).sum::<usize>() > SMALL_TABLES_BYTES {
             return Ok(());
         }
-        blobs.try_for_each(|blob| blob.get(0..blob.len()).map(drop))
+        for blob in blobs {
+            blob.get(0..blob.len())?;
+        }
+        Ok(())
     }
 
     /// Checks all files, and that the index agrees with the history. Returns the first damage. All changes must be published.
@@ -55,11 +58,14 @@ impl Reader {
         if let Some(damage) = self.damaged_pages(1).pop() {
             return Err(Box::new(damage));
         }
-        self.keys.runs.iter().chain(&self.tables.runs).try_for_each(|run| run.check())?;
+        for run in self.keys.runs.iter().chain(&self.tables.runs) {
+            run.check()?;
+        }
         let mut bytes = 0;
         chains(&self.tables, |entry, is_newest, _| {
-            let size = (entry.key.len() + entry.payload.len()) as u64 + RECORD_BYTES;
-            bytes += if is_newest && entry.is_live { size } else { 0 };
+            if is_newest && entry.is_live {
+                bytes += (entry.key.len() + entry.payload.len()) as u64 + RECORD_BYTES;
+            }
             entry.id == ChangeId::default()
         })?;
         if bytes != self.table_bytes {
@@ -72,8 +78,11 @@ impl Reader {
             let previous = older.filter(|older| older.is_live).map(|older| older.id);
             if entry.id.revision >= compacted_before {
                 sum = sum.wrapping_add(hash(&entry, previous));
-            } else if folded_key.replace(entry.key) != Some(entry.key) && entry.is_live {
-                sum = sum.wrapping_add(hash(&entry, None));
+            } else if folded_key != Some(entry.key) {
+                folded_key = Some(entry.key);
+                if entry.is_live {
+                    sum = sum.wrapping_add(hash(&entry, None));
+                }
             }
             older.is_none_or(|older| older.id < entry.id)
         })?;
@@ -126,22 +135,21 @@ fn check_part(
     let mut dead_bytes = 0;
     for index in 0..records.len() {
         let (change, record) = records.read_next(index)?;
-        if last.replace(change.id) >= Some(change.id) {
+        if last >= Some(change.id) {
             return Err(blob.damage(records.range(index)?.start, "a record is out of order"));
         }
+        last = Some(change.id);
         if part.is_dead(index) {
             dead += 1;
             dead_bytes += (record.len() + SLOT_BYTES) as u64;
             continue;
         }
         *kept_bytes += cost(record.len(), change.key.len());
-        let key = change.key;
-        let id = change.id;
-        let is_live = change.is_live;
+        let Change { key, id, is_live, .. } = change;
         // Do not compare a deletion at the compacted revision with the index: only the history is certain to keep it.
         if is_live || id.revision + 1 != compacted_before {
             let entry = Entry { key, id, is_live, was_live: false, payload: change.head };
-            let previous = change.previous.filter(|_| id.revision >= compacted_before);
+            let previous = if id.revision >= compacted_before { change.previous } else { None };
             *sum = sum.wrapping_sub(hash(&entry, previous));
         }
     }

@@ -107,7 +107,8 @@ pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loa
     let own = Blob::of_file(disk.path(name), 0, own);
     // A higher format number means a later release, unless the checksum of the manifest's first page is wrong: then it is damage.
     // This relies on later formats keeping the page checksums as long as this release can parse the file's trailer.
-    if let Some(found) = newer.filter(|_| !own.as_ref().is_ok_and(|it| it.verified(0..1).is_err()))
+    if let Some(found) = newer
+        && !own.as_ref().is_ok_and(|it| it.verified(0..1).is_err())
     {
         return Err(Failure::Newer { file: disk.path(name), found });
     }
@@ -172,7 +173,7 @@ pub(crate) async fn write<D: Disk>(
 ) -> Result<(Output, Blob), Failure> {
     let name = output.role.file_name(output.number);
     let file = disk.open_cached(&name).await.map_err(Failure::of(disk, "create", &name))?;
-    let written = fill(disk, (&file, &name), output, is_canceled).await;
+    let written = fill(disk, &file, &name, output, is_canceled).await;
     let closed = file.close().await.map_err(Failure::of(disk, "close", &name));
     let open = async {
         let output = closed.and(written)?;
@@ -189,7 +190,8 @@ pub(crate) async fn write<D: Disk>(
 
 async fn fill<D: Disk>(
     disk: &D,
-    (file, name): (&D::File, &str),
+    file: &D::File,
+    name: &str,
     output: Output,
     is_canceled: &AtomicBool,
 ) -> Result<Output, Failure> {
@@ -209,8 +211,13 @@ async fn fill<D: Disk>(
         // The iterator is lazy, so the file's contents are computed on the I/O thread that writes them.
         let pieces = std::iter::from_fn(move || {
             let mut state = shared.lock().unwrap_or_else(PoisonError::into_inner);
-            let piece = state.as_mut().ok()?.next_piece(PIECE_BYTES);
-            piece.map_err(|damage| *state = Err(damage)).ok()?
+            match state.as_mut().ok()?.next_piece(PIECE_BYTES) {
+                Ok(piece) => piece,
+                Err(damage) => {
+                    *state = Err(damage);
+                    None
+                }
+            }
         });
         let pieces = pieces.take(STEPS_AT_ONCE).filter(|(_, piece)| !piece.is_empty());
         file.write_pieces(pieces, PIECE_BYTES / 2).await.map_err(|(_, source)| io(source))?;

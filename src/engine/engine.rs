@@ -110,8 +110,8 @@ impl Engine {
             "invariant: a place is used before the next change"
         );
         let Change { id, key, is_live, previous, head, .. } = *change;
-        self.plan.unwritten_bytes +=
-            history.push(change) + (key.len() + head.len() + ENTRY_BYTES) as u64;
+        let record_bytes = history.push(change);
+        self.plan.unwritten_bytes += record_bytes + (key.len() + head.len() + ENTRY_BYTES) as u64;
         let entry = Entry { key, id, is_live, was_live: previous.is_some(), payload: head };
         if keys.insert(place.position, &entry) {
             keys.seal(&mut self.key_merges, history.compacted_before);
@@ -149,13 +149,15 @@ impl Engine {
     /// Inserts (`is_live`) or removes a table record with an empty value, without looking it up first. The caller must know that
     /// the record is absent before an insertion, and present before a removal.
     pub fn flip(&mut self, key: &[u8], is_live: bool) {
-        debug_assert_eq!(
-            self.get(key),
-            (!is_live).then_some(&[][..]),
-            "invariant: the caller knows the record"
-        );
+        const EMPTY: &[u8] = &[];
         let position = self.data.tables.position_of(key, ChangeId::MAX);
-        self.replace(position, key, (!is_live).then_some(0), is_live.then_some(&[]));
+        if is_live {
+            debug_assert_eq!(self.get(key), None, "invariant: the caller knows the record");
+            self.replace(position, key, None, Some(EMPTY));
+        } else {
+            debug_assert_eq!(self.get(key), Some(EMPTY), "invariant: the caller knows the record");
+            self.replace(position, key, Some(EMPTY.len()), None);
+        }
     }
 
     /// Inserts, replaces or (`None`) removes a record of the unversioned tables. Returns whether `key` had a record before.
@@ -182,8 +184,12 @@ impl Engine {
         let is_live = value.is_some();
         let bytes = |length: usize| (key.len() + length) as u64 + RECORD_BYTES;
         let payload = value.unwrap_or_default();
-        *table_bytes =
-            *table_bytes + u64::from(is_live) * bytes(payload.len()) - before.map_or(0, bytes);
+        if is_live {
+            *table_bytes += bytes(payload.len());
+        }
+        if let Some(length) = before {
+            *table_bytes -= bytes(length);
+        }
         self.plan.unwritten_bytes += bytes(payload.len());
         let entry = Entry { key, id: ChangeId::default(), is_live, was_live, payload };
         if tables.insert(position, &entry) {
@@ -243,8 +249,11 @@ impl Engine {
 
     /// Recomputes the number of files and their total size.
     pub(crate) fn count_files(&mut self) {
-        let files = self.data.blobs().filter_map(|blob| blob.file());
-        (self.plan.files, self.plan.file_bytes) =
-            files.fold((0, 0), |(count, bytes), file| (count + 1, bytes + file.bytes));
+        self.plan.files = 0;
+        self.plan.file_bytes = 0;
+        for file in self.data.blobs().filter_map(|blob| blob.file()) {
+            self.plan.files += 1;
+            self.plan.file_bytes += file.bytes;
+        }
     }
 }

@@ -82,19 +82,25 @@ impl Manifest {
 
     pub(crate) fn decode(blob: &Blob) -> Checked<Self> {
         let body = blob.verified(0..blob.len())?;
-        let decode = || {
-            let mut input = Input(body.get(12..).filter(|_| format(body) == Some(FORMAT))?);
-            let [number, compacted_before, kept_bytes, table_bytes, count] = input.numbers()?;
-            let files = (0..count).map(|_| listed(&mut input)).collect::<Option<Vec<_>>>()?;
-            let is_sound = input.0.is_empty()
-                && number.max(compacted_before).max(kept_bytes).max(table_bytes) < 1 << 63;
-            let is_sound = is_sound && files.is_sorted_by_key(|listed| listed.role);
-            is_sound.then_some(Self { files, number, compacted_before, kept_bytes, table_bytes })
-        };
         // Encode the manifest again and compare the bytes, to verify the padding and the trailer, which no page checksum covers.
-        decode()
-            .filter(|manifest| manifest.encode() == blob.all())
-            .ok_or_else(|| blob.damage(0, "the list of files is invalid"))
+        match Self::decode_body(body) {
+            Some(manifest) if manifest.encode() == blob.all() => Ok(manifest),
+            _ => Err(blob.damage(0, "the list of files is invalid")),
+        }
+    }
+
+    fn decode_body(body: &[u8]) -> Option<Self> {
+        if format(body) != Some(FORMAT) {
+            return None;
+        }
+        let mut input = Input(body.get(12..)?);
+        let [number, compacted_before, kept_bytes, table_bytes, count] = input.numbers()?;
+        let files = (0..count).map(|_| listed(&mut input)).collect::<Option<Vec<_>>>()?;
+        let largest = number.max(compacted_before).max(kept_bytes).max(table_bytes);
+        if !input.0.is_empty() || largest >= 1 << 63 || !files.is_sorted_by_key(|file| file.role) {
+            return None;
+        }
+        Some(Self { files, number, compacted_before, kept_bytes, table_bytes })
     }
 
     /// Builds a reader from `blobs`, the files that this manifest lists. `own` is the manifest's file, for error messages. Skips
@@ -108,16 +114,26 @@ impl Manifest {
         let mut parts = Vec::<Part>::new();
         let mut keys = Vec::new();
         let mut tables = Vec::new();
+        let mut add = |listed: &Listed, blob: Blob| {
+            if blob.file() != Some(listed.id) {
+                return Err(blob.damage(blob.len(), "it is not the file that the checkpoint lists"));
+            }
+            if listed.role == Role::History {
+                let part = part(listed, blob, parts.last())?;
+                parts.push(part);
+                return Ok(());
+            }
+            let run = Run::open(blob)?;
+            if !run.is_empty() {
+                let runs = if listed.role == Role::Keys { &mut keys } else { &mut tables };
+                runs.push(Arc::new(run));
+            }
+            Ok(())
+        };
         for (listed, blob) in self.files.iter().zip(blobs) {
-            let runs = if listed.role == Role::Keys { &mut keys } else { &mut tables };
-            let added = if blob.file() != Some(listed.id) {
-                Err(blob.damage(blob.len(), "it is not the file that the checkpoint lists"))
-            } else if listed.role == Role::History {
-                part(listed, blob, parts.last()).map(|part| parts.push(part))
-            } else {
-                Run::open(blob).map(|run| runs.extend((!run.is_empty()).then(|| Arc::new(run))))
-            };
-            added.or_else(&mut on_damage)?;
+            if let Err(damage) = add(listed, blob) {
+                on_damage(damage)?;
+            }
         }
         let index = |runs| Index::of(runs).ok_or_else(|| own.damage(0, "a run is missing"));
         Ok(Reader {
@@ -149,10 +165,16 @@ fn part(listed: &Listed, blob: Blob, before: Option<&Part>) -> Checked<Part> {
 
 fn listed(input: &mut Input<'_>) -> Option<Listed> {
     let [role, number, bytes, fingerprint, dead_bytes, words] = input.numbers()?;
+    if number >= 1 << 63 {
+        return None;
+    }
     let role = *Role::ALL.get(usize::try_from(role).ok()?)?;
     let id = FileId { number, bytes, fingerprint: fingerprint.try_into().ok()? };
+    if words == 0 {
+        return Some(Listed { role, id, marks: None });
+    }
     let bits = (0..words).map(|_| input.u64()).collect::<Option<Vec<_>>>()?;
     let count = bits.iter().map(|word| u64::from(word.count_ones())).sum();
-    let marks = (words > 0).then(|| Arc::new(Marks { bits, count, bytes: dead_bytes }));
-    (number < 1 << 63).then_some(Listed { role, id, marks })
+    let marks = Marks { bits, count, bytes: dead_bytes };
+    Some(Listed { role, id, marks: Some(Arc::new(marks)) })
 }

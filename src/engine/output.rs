@@ -107,7 +107,10 @@ impl Output {
 
     /// The id of the finished file. `None` until its last piece is made.
     pub(crate) fn file(&self) -> Option<FileId> {
+        if !self.is_complete {
+            return None;
+        }
         let Sealer { offset: bytes, fingerprint, .. } = self.sealer;
-        self.is_complete.then_some(FileId { number: self.number, bytes, fingerprint })
+        Some(FileId { number: self.number, bytes, fingerprint })
     }
 }

@@ -70,14 +70,22 @@ impl Plan {
     }
 
     pub(crate) fn retire(&mut self, role: Role, blob: &Blob) {
-        self.obsolete.extend(blob.file().map(|file| (role, file)));
+        if let Some(file) = blob.file() {
+            self.obsolete.push((role, file));
+        }
     }
 
     /// Schedules the history and key index files of `data` for deletion. Such files from jobs still running are discarded, too.
     pub(crate) fn abandon(&mut self, data: &Reader) {
-        data.keys.runs.iter().for_each(|run| self.retire(Role::Keys, &run.blob));
-        data.history.parts().for_each(|part| self.retire(Role::History, &part.segment.blob));
-        self.running.iter_mut().for_each(|job| job.is_stale = true);
+        for run in &data.keys.runs {
+            self.retire(Role::Keys, &run.blob);
+        }
+        for part in data.history.parts() {
+            self.retire(Role::History, &part.segment.blob);
+        }
+        for job in &mut self.running {
+            job.is_stale = true;
+        }
     }
 
     pub(crate) fn begin(&mut self, kind: Kind, work: Work) -> Job {

@@ -106,8 +106,13 @@ impl Reader {
         let compacted_before = self.history.compacted_before;
         let mut folded_key = None;
         merged(&self.keys, from).filter(move |entry| {
-            entry.id.revision >= compacted_before
-                || folded_key.replace(entry.key) != Some(entry.key) && entry.is_live
+            if entry.id.revision >= compacted_before {
+                return true;
+            }
+            // Of a key's compacted changes, only the newest is kept, and only if it is a put.
+            let is_newest = folded_key != Some(entry.key);
+            folded_key = Some(entry.key);
+            is_newest && entry.is_live
         })
     }
 
@@ -116,17 +121,18 @@ impl Reader {
         self.keys.count(from, to)
     }
 
-    /// Counts the keys in `range` that existed just after the change `until`. `None` once `budget` index entries are read: call
-    /// it again with the same `count`, which keeps the progress. It adds the key counts that index branches store, and reads a
+    /// Counts the keys in `from..to` that existed just after the change `until`. `None` once `budget` index entries are read:
+    /// call it again with the same `count`, which keeps the progress. It adds the key counts that branches store, and reads a
     /// leaf only if the range begins or ends there, or if it has creations or deletions both before and after `until`.
     pub fn count_at(
         &self,
         count: &mut Count,
-        range: (&[u8], Option<&[u8]>),
+        from: &[u8],
+        to: Option<&[u8]>,
         until: ChangeId,
         budget: &mut usize,
     ) -> Option<u64> {
-        self.keys.count_some(count, range, until, budget)
+        self.keys.count_some(count, from, to, until, budget)
     }
 
     pub fn live_keys(&self) -> u64 {
@@ -185,7 +191,9 @@ impl Reader {
     /// Prefetches the first bytes of the records `ids` into the CPU's cache. If the kernel's read-ahead is turned off, requests
     /// the records from the disk instead.
     pub fn prefetch_changes(&self, ids: impl Iterator<Item = ChangeId> + Clone) {
-        ids.clone().for_each(|id| self.history.load_slot(id));
+        for id in ids.clone() {
+            self.history.load_slot(id);
+        }
         let is_scattered = self.expects_scattered_reads();
         for (records, index) in ids.filter_map(|id| self.history.find(id)) {
             let range = insist(records.range(index));
@@ -205,7 +213,9 @@ impl Reader {
 
     /// Prefetches the Bloom filters of the key index from the disk, without waiting. They are about a thirtieth of the index.
     pub fn request_filters(&self) {
-        self.keys.runs.iter().for_each(|run| run.request_filter());
+        for run in &self.keys.runs {
+            run.request_filter();
+        }
     }
 
     /// Whether the kernel's read-ahead is turned off for the engine's files.
@@ -216,7 +226,9 @@ impl Reader {
     /// Turns the kernel's read-ahead for the engine's files off (`true`, for random reads) or on.
     pub fn expect_scattered_reads(&self, is_so: bool) {
         self.expects_scattered_reads.store(is_so, Relaxed);
-        self.blobs().for_each(|blob| blob.expect_scattered_reads(is_so));
+        for blob in self.blobs() {
+            blob.expect_scattered_reads(is_so);
+        }
     }
 
     pub(crate) fn blobs(&self) -> impl Iterator<Item = &Blob> {
@@ -231,7 +243,9 @@ pub(crate) fn merged<'a>(
     from: &[u8],
 ) -> impl Iterator<Item = Entry<'a>> + use<'a> {
     let mut cursors: Vec<_> = index.runs.iter().rev().map(|run| RunCursor::new(run)).collect();
-    cursors.iter_mut().for_each(|cursor| cursor.seek(from, ChangeId::MAX));
+    for cursor in &mut cursors {
+        cursor.seek(from, ChangeId::MAX);
+    }
     std::iter::from_fn(move || {
         let valid = cursors.iter_mut().filter_map(|cursor| Some((cursor.entry?, cursor)));
         let (entry, cursor) = valid.min_by_key(|(entry, _)| entry.key)?;

@@ -66,7 +66,9 @@ impl Salvage {
     /// The ids of the damaged history records, which must be fetched from other members. Reads all files but the key index. Fails
     /// on damage that fetched records cannot repair.
     pub fn missing(&self) -> Checked<Vec<ChangeId>> {
-        self.lost.clone().map_or(Ok(()), Err)?;
+        if let Some(damage) = &self.lost {
+            return Err(damage.clone());
+        }
         for run in &self.data.tables.runs {
             run.blob.verified(0..run.blob.len())?;
         }
@@ -108,8 +110,10 @@ impl Salvage {
         let mut from = Some(Vec::new());
         while let Some(key) = from {
             let data = Arc::clone(&self.data);
-            (from, engine) =
-                disk.compute(move || (copy_tables(&data, &key, &mut engine), engine)).await;
+            let copy = move || (copy_tables(&data, &key, &mut engine), engine);
+            let (next, filled) = disk.compute(copy).await;
+            from = next;
+            engine = filled;
             engine.relieve(disk).await?;
         }
         engine

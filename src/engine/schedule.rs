@@ -51,9 +51,10 @@ impl Reader {
         let parts: Vec<Part> = self.history.parts().skip(self.history.files()).cloned().collect();
         let mut outputs = Vec::new();
         let mut rest = &parts[..];
-        while let Some(parts) = rest.split_off(..Rewrite::fitting(rest)).filter(|it| !it.is_empty())
-        {
-            outputs.push(Output::of_parts(number(), parts));
+        while !rest.is_empty() {
+            let (fitting, later) = rest.split_at(Rewrite::fitting(rest));
+            outputs.push(Output::of_parts(number(), fitting));
+            rest = later;
         }
         for role in [Role::Keys, Role::Tables] {
             let (index, _) = self.index(role);
@@ -245,7 +246,9 @@ impl Engine {
                 self.install(&output, blob)?;
             }
         }
-        if let Some(compacted) = compacted.filter(|_| !job.is_stale) {
+        if let Some(compacted) = compacted
+            && !job.is_stale
+        {
             finished.removed = compacted.changes;
             // Drop the cached key look-ups. Merges may now remove a key's deletion, and a look-up from before that deletion would
             // then show the key as live.
@@ -291,7 +294,9 @@ impl Engine {
         match &output.source {
             Source::Rewrite(Rewrite { inputs, .. }) => {
                 data.history.replace(inputs, Segment::open(blob)?);
-                inputs.iter().for_each(|part| plan.retire(role, &part.segment.blob));
+                for part in inputs {
+                    plan.retire(role, &part.segment.blob);
+                }
             }
             Source::Merge(merge) => {
                 let run = Run::open(blob)?;
@@ -300,7 +305,9 @@ impl Engine {
                 }
                 let index = if role == Role::Keys { &mut data.keys } else { &mut data.tables };
                 index.replace(&merge.inputs, run);
-                merge.inputs.iter().for_each(|run| plan.retire(role, &run.blob));
+                for run in &merge.inputs {
+                    plan.retire(role, &run.blob);
+                }
             }
             Source::Copy(..) => unreachable!("invariant: only exports copy files"),
         }
@@ -329,8 +336,8 @@ impl Engine {
 
     /// Lets the next jobs free all space that dead changes and removed records take. `false` cancels the defragmentation.
     pub fn set_defragmenting(&mut self, is_so: bool) {
-        self.plan.defragmentation =
-            is_so.then_some(Defragmentation::Flush { after: self.plan.jobs });
+        let first_step = Defragmentation::Flush { after: self.plan.jobs };
+        self.plan.defragmentation = if is_so { Some(first_step) } else { None };
     }
 
     pub fn is_defragmenting(&self) -> bool {
@@ -348,8 +355,11 @@ impl Engine {
 
     /// Cancels the running jobs that `is_canceled` selects. Those that still have data to write end with [`Failure::Canceled`].
     pub fn cancel(&self, is_canceled: impl Fn(Kind) -> bool) {
-        let jobs = self.plan.running.iter().filter(|job| is_canceled(job.kind));
-        jobs.for_each(|job| job.is_canceled.store(true, Relaxed));
+        for job in &self.plan.running {
+            if is_canceled(job.kind) {
+                job.is_canceled.store(true, Relaxed);
+            }
+        }
     }
 
     /// Whether so many changes are in memory that a bulk load should write a checkpoint with [`Engine::relieve`].
@@ -366,7 +376,9 @@ impl Engine {
     /// Runs jobs one after the other until none is left, for callers without background tasks, such as offline tools.
     pub async fn settle<D: Disk>(&mut self, disk: &D, mut wanted: Wanted) -> Result<(), Failure> {
         while let Some(job) = self.next_job(wanted) {
-            wanted.checkpoint &= job.kind() != Kind::Checkpoint;
+            if job.kind() == Kind::Checkpoint {
+                wanted.checkpoint = false;
+            }
             let done = job.run(disk).await;
             self.finish(done)?;
         }

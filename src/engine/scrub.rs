@@ -55,13 +55,15 @@ pub fn verify_file(
         sealer.add(&rest[..pages]);
         rest.drain(..pages);
     }
-    let tail = rest.get(..body_bytes - whole).filter(|_| sealer.offset == whole as u64);
-    let tail = tail.ok_or_else(|| damage(0, "it is shorter than its trailer says"))?.to_vec();
-    let expected = sealer.finish(tail);
+    let tail_bytes = body_bytes - whole;
+    if sealer.offset != whole as u64 || rest.len() < tail_bytes {
+        return Err(damage(0, "it is shorter than its trailer says"));
+    }
+    let expected = sealer.finish(rest[..tail_bytes].to_vec());
     if expected == rest {
         return Ok(sealer.fingerprint);
     }
     let same = expected.iter().zip(&rest).take_while(|(one, other)| one == other).count();
-    let page = (same - (body_bytes - whole)) / 4;
+    let page = (same - tail_bytes) / 4;
     Err(damage(body_bytes.min(page * PAGE_BYTES), "the checksum of the page is wrong"))
 }

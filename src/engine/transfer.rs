@@ -91,9 +91,10 @@ impl Export {
     pub fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, Box<Damage>> {
         while self.ready.2.is_empty() {
             let Some(output) = self.outputs.front_mut() else {
-                if std::mem::replace(&mut self.is_ended, true) {
+                if self.is_ended {
                     return Ok(None);
                 }
+                self.is_ended = true;
                 self.ready = (MANIFEST, 0, self.manifest.encode().into());
                 break;
             };
@@ -221,7 +222,9 @@ impl<D: Disk> Import<D> {
         if !manifest.files.iter().map(|file| file.id.number).eq(0..files) {
             return Err(Failure::Refused("the manifest lists other files".to_owned()));
         }
-        manifest.files.iter_mut().for_each(|file| file.id.number += self.staging.first);
+        for file in &mut manifest.files {
+            file.id.number += self.staging.first;
+        }
         let disk = &self.staging.disk;
         directory::write_draft(disk, INCOMING_FILE, manifest).await?;
         let snapshot = read_named(disk, INCOMING_FILE).await?.snapshot();

@@ -111,12 +111,12 @@ impl Counter {
     pub(super) fn finish(&mut self, reader: &Reader, budget: &mut usize) -> Option<u64> {
         let Some(old) = &mut self.old else { return Some(self.keys) };
         let OldCount { recent, bounds, until, larger, count } = &mut **old;
-        let range = match larger {
+        let (from, to) = match larger {
             Some(larger) => (&larger.bounds.from[..], Some(&bounds.from[..])),
             None => bounds.range(),
         };
         let mut cells = (*budget / CELL_COST_BYTES).max(1);
-        let counted = reader.count_at(count, range, (*until).into(), &mut cells);
+        let counted = reader.count_at(count, from, to, (*until).into(), &mut cells);
         *budget = (cells * CELL_COST_BYTES).min(*budget);
         let counted = counted?;
         self.keys = larger.as_ref().map_or(counted, |larger| larger.keys - counted);

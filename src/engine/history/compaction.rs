@@ -58,13 +58,15 @@ impl Compaction {
                 if records.id(index)?.revision > target {
                     break 'changes;
                 }
-                (index % STEP == STEP - 1).then(give_way);
+                if index % STEP == STEP - 1 {
+                    give_way();
+                }
                 if part.is_dead(index) {
                     continue;
                 }
                 let (change, _) = records.read_next(index)?;
                 if !change.is_live && change.id.revision < target {
-                    compacted.mark(history, (number, index), change.key.len())?;
+                    compacted.mark(history, number, index, change.key.len())?;
                 }
                 if let Some(previous) = change.previous
                     && change.id.revision >= history.compacted_before
@@ -106,22 +108,28 @@ impl Compacted {
     ) -> Checked<()> {
         versions.sort_unstable_by_key(|(id, _)| id.revision);
         for (position, &(id, key_bytes)) in versions.iter().enumerate() {
-            versions.get(position + SLOTS_AHEAD).inspect(|(id, _)| history.load_slot(*id));
-            (position % STEP == STEP - 1).then(give_way);
-            let place = history.locate(id)?;
-            let found = history.sealed[place.0].segment.records();
-            let is_there = place.1 < found.len() && found.id(place.1)? == id;
+            if let Some((ahead, _)) = versions.get(position + SLOTS_AHEAD) {
+                history.load_slot(*ahead);
+            }
+            if position % STEP == STEP - 1 {
+                give_way();
+            }
+            let (number, index) = history.locate(id)?;
+            let records = history.sealed[number].segment.records();
+            let is_there = index < records.len() && records.id(index)? == id;
             assert!(is_there, "invariant: {id:?} is kept until a compaction reaches its successor");
-            self.mark(history, place, key_bytes)?;
+            self.mark(history, number, index, key_bytes)?;
         }
         versions.clear();
         Ok(())
     }
 
+    /// Marks record `index` of segment `number` as dead.
     fn mark(
         &mut self,
         history: &History,
-        (number, index): (usize, usize),
+        number: usize,
+        index: usize,
         key_bytes: usize,
     ) -> Checked<()> {
         let part = &history.sealed[number];
@@ -147,7 +155,9 @@ impl Compacted {
         let parts = Arc::make_mut(&mut history.sealed);
         assert!(self.marks.len() <= parts.len(), "invariant: no segment goes during a compaction");
         for (part, marks) in parts.iter_mut().zip(self.marks) {
-            part.marks = marks.map(Arc::new).or(part.marks.take());
+            if let Some(marks) = marks {
+                part.marks = Some(Arc::new(marks));
+            }
         }
         history.kept -= self.changes;
         history.kept_bytes -= self.cost;

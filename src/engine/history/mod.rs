@@ -129,8 +129,10 @@ impl History {
     }
 
     pub(crate) fn last(&self) -> Option<ChangeId> {
-        let pending = (!self.pending.data.is_empty()).then_some(self.pending.slots.last);
-        pending.or_else(|| self.parts().next_back().map(|part| part.segment.last))
+        if !self.pending.data.is_empty() {
+            return Some(self.pending.slots.last);
+        }
+        self.parts().next_back().map(|part| part.segment.last)
     }
 
     /// Appends a put or a deletion to the history, and returns the bytes that its record takes in memory.
@@ -221,14 +223,19 @@ impl History {
     #[inline]
     fn segment_of(&self, id: ChangeId) -> usize {
         let begun = |parts: &[Part]| parts.partition_point(|part| part.first <= id);
-        let is_pending = !self.pending.data.is_empty() && self.pending.slots.first <= id;
-        (begun(&self.sealed) + begun(&self.young) + usize::from(is_pending)).saturating_sub(1)
+        let mut count = begun(&self.sealed) + begun(&self.young);
+        if !self.pending.data.is_empty() && self.pending.slots.first <= id {
+            count += 1;
+        }
+        count.saturating_sub(1)
     }
 
     /// Speeds up a later search for change `id`: prefetches its likely place in a segment's table of ids into the CPU's cache.
     #[inline]
     pub(crate) fn load_slot(&self, id: ChangeId) {
-        self.get(self.segment_of(id)).inspect(|(records, _, last)| records.load_slot(id, *last));
+        if let Some((records, _, last)) = self.get(self.segment_of(id)) {
+            records.load_slot(id, last);
+        }
     }
 
     /// Finds the first record at or after `id`: (segment number, index in the segment). The index may be the segment's end.
@@ -246,14 +253,21 @@ impl History {
         let (number, index) = insist(self.locate(id));
         let (records, part, _) = self.get(number)?;
         let is_there = index < records.len() && insist(records.id(index)) == id;
-        (is_there && !part.is_some_and(|part| part.is_dead(index))).then_some((records, index))
+        if !is_there || part.is_some_and(|part| part.is_dead(index)) {
+            return None;
+        }
+        Some((records, index))
     }
 
     /// The bytes of a record, even a compacted one that is still in its segment. `None` if it is missing or damaged.
     pub(crate) fn record(&self, id: ChangeId) -> Option<&[u8]> {
         let (number, index) = self.locate(id).ok()?;
-        let records = self.get(number).map(|it| it.0).filter(|records| index < records.len())?;
-        records.read(index).ok().filter(|(change, _)| change.id == id).map(|(_, record)| record)
+        let (records, ..) = self.get(number)?;
+        if index >= records.len() {
+            return None;
+        }
+        let (change, record) = records.read(index).ok()?;
+        if change.id == id { Some(record) } else { None }
     }
 
     pub(crate) fn changes(&self, from: ChangeId) -> Changes<'_> {

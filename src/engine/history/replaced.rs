@@ -46,10 +46,14 @@ impl Replaced {
                 versions.push(id);
             }
             if versions.len() == BATCH {
-                versions.drain(..).for_each(|id| self.add(history, id));
+                for id in versions.drain(..) {
+                    self.add(history, id);
+                }
             }
         }
-        versions.into_iter().for_each(|id| self.add(history, id));
+        for id in versions {
+            self.add(history, id);
+        }
         self.next.is_none()
     }
 
@@ -71,7 +75,9 @@ impl Replaced {
         assert!(self.next.is_none(), "invariant: all versions are collected");
         let word = self.segments.get(changes.number).and_then(|bits| bits.get(changes.index / 64));
         let is_replaced = word.is_some_and(|word| word >> (changes.index % 64) & 1 != 0);
-        changes.index += usize::from(is_replaced);
+        if is_replaced {
+            changes.index += 1;
+        }
         is_replaced
     }
 }

@@ -11,8 +11,10 @@ const SEGMENT_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 64 << 20 };
 
 pub(crate) struct Rewrite {
     pub(crate) inputs: Vec<Part>,
-    /// The next record to copy: the index of its segment in `inputs`, and its index in that segment.
-    next: (usize, usize),
+    /// The position in `inputs` of the segment that is being copied.
+    input: usize,
+    /// The index in that segment of the next record to copy.
+    record: usize,
     /// The end offset of the last record copied from the current input segment. Read-ahead continues from there.
     read: usize,
     slots: Slots,
@@ -20,7 +22,7 @@ pub(crate) struct Rewrite {
 
 impl Rewrite {
     pub(crate) fn new(inputs: &[Part]) -> Self {
-        Self { inputs: inputs.to_vec(), next: (0, 0), read: 0, slots: Slots::default() }
+        Self { inputs: inputs.to_vec(), input: 0, record: 0, read: 0, slots: Slots::default() }
     }
 
     /// How many leading segments of `parts` fit into one history file. At least one, unless `parts` is empty.
@@ -37,21 +39,23 @@ impl Rewrite {
     /// Appends about `bytes` more bytes of the rewritten history segment to `out`. True once that segment is complete.
     pub(crate) fn step(&mut self, bytes: usize, out: &mut Vec<u8>) -> Checked<bool> {
         let end = out.len().saturating_add(bytes);
-        while let Some(part) = self.inputs.get(self.next.0) {
+        while let Some(part) = self.inputs.get(self.input) {
             let records = part.segment.records();
-            for index in (self.next.1..records.len()).filter(|index| !part.is_dead(*index)) {
+            for index in (self.record..records.len()).filter(|index| !part.is_dead(*index)) {
                 if out.len() >= end {
-                    self.next.1 = index;
+                    self.record = index;
                     return Ok(false);
                 }
                 // Read ahead even across dead records, which are not copied: a sequential read is faster than a seek.
                 let until = records.range(index)?.end;
-                part.segment.blob.read_ahead(std::mem::replace(&mut self.read, until), until);
+                part.segment.blob.read_ahead(self.read, until);
+                self.read = until;
                 let (change, record) = records.read(index)?;
                 out.extend_from_slice(record);
                 self.slots.push(change.id, record.len());
             }
-            self.next = (self.next.0 + 1, 0);
+            self.input += 1;
+            self.record = 0;
             self.read = 0;
         }
         self.slots.finish(out);
@@ -67,19 +71,23 @@ pub(crate) fn worth_rewriting(
     is_sparse: impl Fn(&Part) -> bool,
 ) -> Option<Range<usize>> {
     let is_small = |part: &Part| part.live_bytes() <= SEGMENT_BYTES / 8;
-    (0..parts.len()).find_map(|first| {
+    for first in 0..parts.len() {
         let rest = &parts[first..first + Rewrite::fitting(&parts[first..])];
         let count = rest.iter().take_while(|part| is_sparse(part) || is_small(part)).count();
         let mut sum = 0;
         let mut largest = 0;
-        let mut most = usize::from(is_sparse(&parts[first]));
+        let begins_sparse = is_sparse(&parts[first]);
+        let mut most = 0;
         for (before, part) in rest[..count].iter().enumerate() {
             sum += part.live_bytes();
             largest = largest.max(part.live_bytes());
-            if is_sparse(&parts[first]) && is_sparse(part) || before >= 3 && largest * 2 <= sum {
+            if begins_sparse && is_sparse(part) || before >= 3 && largest * 2 <= sum {
                 most = before + 1;
             }
         }
-        (most > 0).then_some(first..first + most)
-    })
+        if most > 0 {
+            return Some(first..first + most);
+        }
+    }
+    None
 }

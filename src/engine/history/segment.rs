@@ -45,7 +45,9 @@ impl<'a> Change<'a> {
             put_varint(out, self.id.revision - previous.revision);
             put_varint(out, previous.sub.into());
         }
-        [self.key, self.head, self.value].into_iter().for_each(|part| out.extend_from_slice(part));
+        out.extend_from_slice(self.key);
+        out.extend_from_slice(self.head);
+        out.extend_from_slice(self.value);
         let (checksum, rest) = out[begin..].split_at_mut(4);
         checksum.copy_from_slice(&record_checksum(self.id, rest).to_le_bytes());
     }
@@ -170,14 +172,19 @@ impl<'a> Records<'a> {
     }
 
     pub(crate) fn request(&self, range: Range<usize>) {
-        self.file.inspect(|file| file.request(range));
+        if let Some(file) = self.file {
+            file.request(range);
+        }
     }
 
     /// Counts the segment's records before change `id`. The first probes interpolate, since revisions are mostly spread evenly.
     #[inline]
     pub(crate) fn before(&self, id: ChangeId, last: ChangeId) -> Checked<usize> {
-        if id > last || id.revision < self.base {
-            return Ok(if id > last { self.len() } else { 0 });
+        if id > last {
+            return Ok(self.len());
+        }
+        if id.revision < self.base {
+            return Ok(0);
         }
         let density = self.density(last);
         let mut low = 0;
@@ -191,7 +198,11 @@ impl<'a> Records<'a> {
             if found == id {
                 return Ok(middle);
             }
-            (low, high) = if found < id { (middle + 1, high) } else { (low, middle) };
+            if found < id {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
             let revisions = id.revision.wrapping_sub(found.revision).cast_signed() as f64;
             let subs =
                 if revisions == 0.0 { f64::from(id.sub) - f64::from(found.sub) } else { 0.0 };

@@ -2,7 +2,7 @@
 
 use super::Index;
 use crate::change::ChangeId;
-use crate::run::{Run, Sum};
+use crate::run::{KeyBounds, Run, Sum};
 
 /// The progress of a resumable count of keys. All its steps must read the same snapshot.
 #[derive(Clone, Copy, Debug, Default)]
@@ -19,20 +19,25 @@ impl Index {
     pub(crate) fn count_some(
         &self,
         count: &mut Count,
-        (from, to): (&[u8], Option<&[u8]>),
+        from: &[u8],
+        to: Option<&[u8]>,
         until: ChangeId,
         budget: &mut usize,
     ) -> Option<u64> {
         if to.is_some_and(|to| to <= from) {
             return Some(0);
         }
-        let bounds = (Some(from).filter(|from| !from.is_empty()), to);
+        let from = if from.is_empty() { None } else { Some(from) };
+        let bounds = KeyBounds { from, to };
         let mut sum = Sum { until, budget, done: count.done, sum: count.sum };
         for (number, run) in self.runs.iter().enumerate().skip(count.runs) {
             if !sum.add_run(run, bounds) {
                 let is_complete = sum.done > run.footer.root;
-                let (runs, done) = if is_complete { (number + 1, 0) } else { (number, sum.done) };
-                *count = Count { runs, done, sum: sum.sum };
+                *count = if is_complete {
+                    Count { runs: number + 1, done: 0, sum: sum.sum }
+                } else {
+                    Count { runs: number, done: sum.done, sum: sum.sum }
+                };
                 return None;
             }
             sum.done = 0;
@@ -43,8 +48,8 @@ impl Index {
 
     /// The number of keys in `from..to` that exist after the newest change. A `to` of `None` means no upper bound.
     pub(crate) fn count(&self, from: &[u8], to: Option<&[u8]>) -> u64 {
-        let count =
-            self.count_some(&mut Count::default(), (from, to), ChangeId::MAX, &mut { usize::MAX });
+        let mut budget = usize::MAX;
+        let count = self.count_some(&mut Count::default(), from, to, ChangeId::MAX, &mut budget);
         count.expect("invariant: the budget is unbounded")
     }
 

@@ -28,6 +28,15 @@ struct Key {
     entry: Option<(ChangeId, bool, bool)>,
 }
 
+/// The cached look-up of one key. The default says nothing about the key, so all runs must be searched.
+#[derive(Default)]
+pub(super) struct CachedEntry<'a> {
+    /// Runs with changes from this revision on may have a newer entry.
+    pub(super) since: u64,
+    /// The key's newest entry at the look-up. `None` if it had no entry.
+    pub(super) entry: Option<Entry<'a>>,
+}
+
 impl fmt::Debug for Found {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Found").field("since", &self.since).finish_non_exhaustive()
@@ -35,14 +44,17 @@ impl fmt::Debug for Found {
 }
 
 impl Found {
-    /// The cached result of looking up `key`: `Some(None)` if it had no entry, `None` if it was not looked up.
+    /// The cached result of looking up `key`. `None` if it was not looked up.
     #[inline]
-    pub(super) fn get(&self, key: &[u8], hash: Hash) -> Option<Option<Entry<'_>>> {
+    pub(super) fn get(&self, key: &[u8], hash: Hash) -> Option<CachedEntry<'_>> {
         let found = &self.keys[self.hashes.iter().position(|other| *other == hash)?];
         let own = &self.bytes[found.key.clone()];
+        if own != key {
+            return None;
+        }
         let payload = &self.bytes[found.key.end..found.end];
         let entry = |(id, is_live, was_live)| Entry { key: own, id, is_live, was_live, payload };
-        (own == key).then(|| found.entry.map(entry))
+        Some(CachedEntry { since: self.since, entry: found.entry.map(entry) })
     }
 
     /// Looks up some dozens of keys in an index's sorted `runs`, and caches the results. `lineage` identifies that index.

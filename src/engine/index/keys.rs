@@ -129,7 +129,9 @@ impl<'a> Iterator for Keys<'a> {
                     cursor.advance(key, self.until);
                     is_at_key = cursor.entry.is_some_and(|entry| entry.key == key);
                 }
-                visible = cursor.entry.filter(|_| is_at_key);
+                if is_at_key {
+                    visible = cursor.entry;
+                }
             }
             match self.direction {
                 Direction::Ascending if is_at_key => cursor.skip(key),

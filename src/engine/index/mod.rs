@@ -10,6 +10,7 @@ mod writer;
 use std::sync::Arc;
 
 pub use self::count::Count;
+use self::found::CachedEntry;
 pub use self::found::Found;
 pub use self::keys::{Cursor, Direction, Keys};
 pub(crate) use self::writer::{Merges, tier};
@@ -44,7 +45,7 @@ impl Index {
     /// compacted revision `folded`: a key may have been deleted since, and a merge may have dropped its tombstone.
     pub(crate) fn adopt(&mut self, found: Found, folded: u64) {
         let is_valid = Arc::ptr_eq(&found.lineage, &self.lineage) && folded <= found.since;
-        self.found = is_valid.then_some(found);
+        self.found = if is_valid { Some(found) } else { None };
     }
 
     /// An index of `runs`. `None` if the runs delete more keys than they create.
@@ -88,20 +89,25 @@ impl Index {
     /// Returns (the newest entry of `key` at or before the change `until`, if any; the key's position in the write buffer).
     #[inline]
     pub(crate) fn find(&self, key: &[u8], until: ChangeId) -> (Option<Entry<'_>>, usize) {
-        let pending = self.pending();
         let position = self.position_of(key, until);
-        let entry = (position < pending.len()).then(|| pending.entry(position));
-        let entry = entry.filter(|entry| entry.key == key).or_else(|| {
-            let hash = Hash::of(key);
-            let found = self.found.as_ref().filter(|_| until == ChangeId::MAX);
-            let found = found.and_then(|found| Some((found.since, found.get(key, hash)?)));
-            let (since, older) = found.unwrap_or((0, None));
-            let runs = self.runs.iter().rev().take_while(|run| run.footer.newest >= since);
-            let mut runs =
-                runs.filter(|run| run.footer.oldest <= until.revision && run.may_have(hash));
-            runs.find_map(|run| run.find(key, until)).or(older)
-        });
+        let entry = match self.pending().get(position) {
+            Some(entry) if entry.key == key => Some(entry),
+            _ => self.find_in_runs(key, until),
+        };
         (entry, position)
+    }
+
+    /// The newest entry of `key` in the runs, at or before the change `until`. A cached look-up spares the search of older runs.
+    #[inline]
+    fn find_in_runs(&self, key: &[u8], until: ChangeId) -> Option<Entry<'_>> {
+        let hash = Hash::of(key);
+        let cached = match &self.found {
+            Some(found) if until == ChangeId::MAX => found.get(key, hash).unwrap_or_default(),
+            _ => CachedEntry::default(),
+        };
+        let runs = self.runs.iter().rev().take_while(|run| run.footer.newest >= cached.since);
+        let mut runs = runs.filter(|run| run.footer.oldest <= until.revision && run.may_have(hash));
+        runs.find_map(|run| run.find(key, until)).or(cached.entry)
     }
 
     /// Prefetches the Bloom filter blocks of `key` in all runs into the CPU's cache.
@@ -109,7 +115,9 @@ impl Index {
     pub(crate) fn load_filters(&self, key: &[u8]) {
         if self.found.is_none() {
             let hash = Hash::of(key);
-            self.runs.iter().rev().for_each(|run| run.load_filter(hash));
+            for run in self.runs.iter().rev() {
+                run.load_filter(hash);
+            }
         }
     }
 }

@@ -98,7 +98,9 @@ impl Index {
         let now = if bytes <= AT_ONCE_BYTES { first } else { self.runs.len() };
         let run = in_memory(insist(Merge::at_once(&self.runs[now..], self.pending(), folded)));
         self.runs.truncate(now);
-        self.runs.extend((!run.is_empty()).then(|| Arc::new(run)));
+        if !run.is_empty() {
+            self.runs.push(Arc::new(run));
+        }
         self.slots.clear();
         self.cells.clear();
         self.cells.shrink_to(2 * PENDING_BYTES_MAX);
@@ -117,7 +119,7 @@ impl Index {
         let first = self.position(&inputs[0]).expect("invariant: a run is in one merge at most");
         let weight: i64 = inputs.iter().map(|run| run.footer.weight).sum();
         assert_eq!(run.footer.weight, weight, "invariant: a merge keeps the number of keys");
-        let new = (!run.is_empty()).then(|| Arc::new(run));
+        let new = if run.is_empty() { None } else { Some(Arc::new(run)) };
         let old = self.runs.splice(first..first + inputs.len(), new);
         assert!(
             old.zip(inputs).all(|(old, input)| Arc::ptr_eq(&old, input)),

@@ -93,7 +93,9 @@ impl Builder {
         let mut first = own.node.entry(0);
         let sums = std::mem::replace(&mut own.sums, Child::EMPTY);
         if level == 0 {
-            self.hashes.drain(..).for_each(|hash| hash.add_to(&mut self.filter));
+            for hash in self.hashes.drain(..) {
+                hash.add_to(&mut self.filter);
+            }
             // The parent node needs only the shortest prefix of this leaf's first key that sorts after the previous leaf's last
             // key. If both keys are equal, it needs the whole key and the change id.
             let common = self.last_key.as_ref().map(|last| common_bytes(last, first.key));

@@ -32,7 +32,9 @@ impl<'a> RunCursor<'a> {
     #[inline]
     pub(crate) fn seek(&mut self, key: &[u8], id: ChangeId) {
         if let Some(run) = self.run {
-            (self.leaf, self.next) = run.node(run.leaf_of(key, id));
+            let (leaf, next) = run.node(run.leaf_of(key, id));
+            self.leaf = leaf;
+            self.next = next;
         }
         self.index = self.leaf.before(key, id);
         self.load();
@@ -61,13 +63,14 @@ impl<'a> RunCursor<'a> {
         if self.index >= self.leaf.len() {
             self.next_leaf();
         }
-        self.entry = (self.index < self.leaf.len()).then(|| self.leaf.entry(self.index));
+        self.entry = self.leaf.get(self.index);
     }
 
     fn next_leaf(&mut self) {
-        while let Some(run) = self.run.filter(|run| self.next < run.end()) {
-            let node;
-            (node, self.next) = run.node(self.next);
+        let Some(run) = self.run else { return };
+        while self.next < run.end() {
+            let (node, next) = run.node(self.next);
+            self.next = next;
             if !node.is_branch() {
                 self.leaf = node;
                 self.index = 0;

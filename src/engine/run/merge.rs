@@ -32,18 +32,21 @@ struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    fn at(run: &'a Run, (offset, index): (usize, usize)) -> Checked<Self> {
+    /// Begins at entry `index` of the first leaf at or after the byte `offset`.
+    fn at(run: &'a Run, offset: usize, index: usize) -> Checked<Self> {
         let node = Node::default();
         let mut scan = Self { run: Some(run), node, offset, next: offset, index, cell: None };
         scan.next_leaf(index)?;
-        scan.load().map(|()| scan)
+        scan.load()?;
+        Ok(scan)
     }
 
     fn next_leaf(&mut self, index: usize) -> Checked<()> {
         self.node = Node::default();
         self.offset = self.next;
         self.index = index;
-        while let Some(run) = self.run.filter(|run| self.offset < run.end()) {
+        let Some(run) = self.run else { return Ok(()) };
+        while self.offset < run.end() {
             let (node, next) = run.try_node(self.offset, Blob::verified)?;
             run.blob.read_ahead(self.offset, next);
             self.next = next;
@@ -90,7 +93,8 @@ impl Merge {
 
     /// Merges about `bytes` of input entries, and appends the new run's next bytes to `out`. True once the merge is complete.
     pub(crate) fn step(&mut self, bytes: usize, out: &mut Vec<u8>) -> Checked<bool> {
-        let scans = self.inputs.iter().zip(&self.places).map(|(run, place)| Scan::at(run, *place));
+        let inputs = self.inputs.iter().zip(&self.places);
+        let scans = inputs.map(|(run, &(offset, index))| Scan::at(run, offset, index));
         let mut scans = scans.collect::<Checked<Vec<_>>>()?;
         let is_complete = merge(&mut scans, self.folded, bytes, &mut self.builder, out)?;
         self.places = scans.iter().map(|scan| (scan.offset, scan.index)).collect();
@@ -99,8 +103,7 @@ impl Merge {
 
     /// Merges `runs` and the newer entries of `leaf` in one step. Returns the bytes of the new run.
     pub(crate) fn at_once(runs: &[Arc<Run>], leaf: Node<'_>, folded: u64) -> Checked<Vec<u8>> {
-        let mut scans =
-            runs.iter().map(|run| Scan::at(run, (0, 0))).collect::<Checked<Vec<_>>>()?;
+        let mut scans = runs.iter().map(|run| Scan::at(run, 0, 0)).collect::<Checked<Vec<_>>>()?;
         let mut scan = Scan { run: None, node: leaf, offset: 0, next: 0, index: 0, cell: None };
         scan.load()?;
         scans.push(scan);
@@ -152,7 +155,9 @@ fn merge(
     out: &mut Vec<u8>,
 ) -> Checked<bool> {
     let mut order = Order(Vec::with_capacity(scans.len()));
-    (0..scans.len()).for_each(|number| order.insert(scans, number));
+    for number in 0..scans.len() {
+        order.insert(scans, number);
+    }
     while bytes > 0
         && let Some((mut entry, cell)) = order.take(scans)?
     {
@@ -169,7 +174,9 @@ fn merge(
                 continue;
             }
         }
-        builder.push(&entry, Some(cell).filter(|_| entry.was_live == was_live), out);
+        // An entry that has taken over the weight of older ones must be encoded again.
+        let cell = if entry.was_live == was_live { Some(cell) } else { None };
+        builder.push(&entry, cell, out);
     }
     if order.0.is_empty() {
         builder.finish(out);
@@ -181,7 +188,7 @@ impl Run {
     /// Verifies the whole run: its entries must be sorted, and encoding them again must give the same bytes.
     pub(crate) fn check(&self) -> Checked<()> {
         let mut builder = Builder::new(self.footer.filter_bytes as usize, self.footer.folded);
-        let mut scan = Scan::at(self, (0, 0))?;
+        let mut scan = Scan::at(self, 0, 0)?;
         let mut out = Vec::new();
         let mut offset = 0;
         let mut compare = |out: &mut Vec<u8>| {

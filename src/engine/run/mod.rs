@@ -15,7 +15,7 @@ pub use self::node::Entry;
 pub(crate) use self::node::Node;
 pub use self::prefetch::Residence;
 pub(crate) use self::prefetch::{descend, newest_entries};
-pub(crate) use self::sum::Sum;
+pub(crate) use self::sum::{KeyBounds, Sum};
 use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
 use crate::damage::insist;

@@ -91,9 +91,12 @@ impl<'a> Node<'a> {
     pub(super) fn parse(blob: Option<&'a Blob>, bytes: &'a [u8]) -> Option<Self> {
         let (&[_, _, _, _, low, high, flags, prefix], rest) = bytes.split_first_chunk()?;
         let count = usize::from(u16::from_le_bytes([low, high]));
+        if count == 0 {
+            return None;
+        }
         let (slots, cells) = rest.split_at_checked(count * SLOT_BYTES)?;
         let slots = slots.as_chunks().0;
-        (count > 0).then_some(Self { slots, cells, flags, prefix, blob })
+        Some(Self { slots, cells, flags, prefix, blob })
     }
 
     /// A leaf over the encoded entries in `cells`. `slots` has their 32-bit offsets in sorted order.
@@ -127,6 +130,12 @@ impl<'a> Node<'a> {
     #[inline(always)]
     pub(crate) fn entry(&self, index: usize) -> Entry<'a> {
         self.try_cell(index).unwrap_or_else(|| self.damaged()).0
+    }
+
+    /// The node's entry `index`. `None` after its last entry.
+    #[inline(always)]
+    pub(crate) fn get(&self, index: usize) -> Option<Entry<'a>> {
+        if index < self.len() { Some(self.entry(index)) } else { None }
     }
 
     /// Aborts with a damage report for an undecodable entry. This can happen even after the page's checksum was verified, since
@@ -194,7 +203,8 @@ impl<'a> Node<'a> {
         }
         // The binary search skipped the prefix that all keys of the node share, so compare it with `key` now. Read the prefix
         // from an entry next to the search result, which is probably in the CPU's cache.
-        let near = low.saturating_sub(usize::from(self.is_branch())).min(self.len() - 1);
+        let near = if self.is_branch() { low.saturating_sub(1) } else { low };
+        let near = near.min(self.len() - 1);
         let common = self.entry(near).key.get(..prefix).unwrap_or_else(|| self.damaged());
         match key[..key.len().min(prefix)].cmp(common) {
             Ordering::Less => 0,

@@ -57,7 +57,10 @@ pub(crate) struct Descent<'r, 'k> {
 impl<'r> Descent<'r, '_> {
     #[inline]
     fn load_cells(&self) {
-        self.runs.last().inspect(|run| run.node(self.offset).0.load_near(self.key));
+        if let Some(run) = self.runs.last() {
+            let (node, _) = run.node(self.offset);
+            node.load_near(self.key);
+        }
     }
 
     #[inline]
@@ -97,8 +100,10 @@ impl<'r> Descent<'r, '_> {
         let blob = &self.runs.last()?.blob;
         let skipped = self.offset % PAGE_BYTES;
         let mut pages = (self.offset - skipped..).step_by(PAGE_BYTES).zip(copy.chunks(PAGE_BYTES));
-        let leaf =
-            pages.all(|(begin, page)| blob.is_intact(begin, page)).then(|| &copy[skipped..])?;
+        if !pages.all(|(begin, page)| blob.is_intact(begin, page)) {
+            return None;
+        }
+        let leaf = &copy[skipped..];
         Node::parse(None, leaf.get(..Node::length(leaf))?)
     }
 
@@ -111,13 +116,15 @@ impl<'r> Descent<'r, '_> {
         let run = self.runs.last()?;
         let leaf = copy.and_then(|it| self.leaf_in(it)).unwrap_or_else(|| run.node(self.offset).0);
         let index = leaf.before(self.key, ChangeId::MAX);
-        let entry = (index < leaf.len()).then(|| leaf.entry(index));
-        entry.filter(|entry| entry.key == self.key).or_else(|| {
-            // The leaf lacks the key: the Bloom filter gave a false positive, or the key begins the next leaf. Search run by run.
-            let runs = &self.runs[..self.runs.len() - usize::from(index < leaf.len())];
-            let mut runs = runs.iter().rev().filter(|run| run.may_have(self.hash));
-            runs.find_map(|run| run.find(self.key, ChangeId::MAX))
-        })
+        let runs = match leaf.get(index) {
+            Some(entry) if entry.key == self.key => return Some(entry),
+            // The Bloom filter gave a false positive: only older runs can have the key.
+            Some(_) => &self.runs[..self.runs.len() - 1],
+            // The key may begin the next leaf of this run.
+            None => self.runs,
+        };
+        let mut runs = runs.iter().rev().filter(|run| run.may_have(self.hash));
+        runs.find_map(|run| run.find(self.key, ChangeId::MAX))
     }
 }
 
@@ -134,7 +141,9 @@ pub(crate) fn descend<'r, 'k>(
     // Test the Bloom filters from the newest run to the oldest, and stop for each key at its first match.
     for (number, run) in runs.iter().enumerate().rev() {
         if run.blob.len() >= RUN_BYTES_MIN {
-            open.iter().for_each(|it| run.load_filter(it.hash));
+            for descent in &open {
+                run.load_filter(descent.hash);
+            }
         }
         open.retain_mut(|it| {
             let may_have = run.may_have(it.hash);
@@ -147,11 +156,17 @@ pub(crate) fn descend<'r, 'k>(
         });
     }
     while descents.iter().any(|it| it.height > 0) {
-        descents.iter().filter(|it| it.height > 0).for_each(Descent::load_cells);
-        descents.iter_mut().filter(|it| it.height > 0).for_each(|it| it.step(from));
+        for descent in descents.iter().filter(|it| it.height > 0) {
+            descent.load_cells();
+        }
+        for descent in descents.iter_mut().filter(|it| it.height > 0) {
+            descent.step(from);
+        }
     }
     if from == Residence::Memory {
-        descents.iter().for_each(Descent::load_cells);
+        for descent in &descents {
+            descent.load_cells();
+        }
     }
     descents
 }
@@ -164,11 +179,16 @@ pub(crate) fn newest_entries(
     mut take: impl FnMut(&[u8], Option<Entry<'_>>),
 ) {
     if from != Residence::DiskUncached {
-        return descents.iter().for_each(|it| take(it.key, it.entry(None)));
+        for descent in descents {
+            take(descent.key, descent.entry(None));
+        }
+        return;
     }
     let reads: Vec<_> = descents.iter().map(Descent::read_if_missing).collect();
     ring::read_all(&reads, |copies| {
-        descents.iter().zip(copies).for_each(|(it, copy)| take(it.key, it.entry(*copy)));
+        for (descent, copy) in descents.iter().zip(copies) {
+            take(descent.key, descent.entry(*copy));
+        }
     });
 }
 

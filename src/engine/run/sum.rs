@@ -17,11 +17,15 @@ pub(crate) struct Sum<'a> {
 }
 
 /// Start and end of the key range to count. A bound is `None` if it excludes no key of the B-tree node that is being visited.
-type Bounds<'a> = (Option<&'a [u8]>, Option<&'a [u8]>);
+#[derive(Clone, Copy)]
+pub(crate) struct KeyBounds<'a> {
+    pub(crate) from: Option<&'a [u8]>,
+    pub(crate) to: Option<&'a [u8]>,
+}
 
 impl Sum<'_> {
     /// Adds the keys that `run` creates within `bounds` to `sum`, minus those it deletes. False if `budget` ran out first.
-    pub(crate) fn add_run(&mut self, run: &Run, bounds: Bounds<'_>) -> bool {
+    pub(crate) fn add_run(&mut self, run: &Run, bounds: KeyBounds<'_>) -> bool {
         let footer = &run.footer;
         if footer.weighted == 0 || footer.oldest > self.until.revision {
             return true;
@@ -29,7 +33,8 @@ impl Sum<'_> {
         self.add_node(run, footer.root, bounds)
     }
 
-    pub(crate) fn add_leaf(&mut self, leaf: &Node<'_>, (from, to): Bounds<'_>) {
+    pub(crate) fn add_leaf(&mut self, leaf: &Node<'_>, bounds: KeyBounds<'_>) {
+        let KeyBounds { from, to } = bounds;
         let first = from.map_or(0, |from| leaf.before(from, ChangeId::MAX));
         let end = to.map_or(leaf.len(), |to| leaf.before(to, ChangeId::MAX));
         for index in first..end {
@@ -41,13 +46,14 @@ impl Sum<'_> {
         *self.budget = self.budget.saturating_sub(leaf.len());
     }
 
-    fn add_node(&mut self, run: &Run, offset: u64, (from, to): Bounds<'_>) -> bool {
+    fn add_node(&mut self, run: &Run, offset: u64, bounds: KeyBounds<'_>) -> bool {
         let (node, _) = run.node(offset as usize);
         if !node.is_branch() {
-            self.add_leaf(&node, (from, to));
+            self.add_leaf(&node, bounds);
             self.done = offset + 1;
             return *self.budget > 0;
         }
+        let KeyBounds { from, to } = bounds;
         let first = from.map_or(0, |from| node.covering(from, ChangeId::MAX));
         let last = to.map_or(node.len() - 1, |to| node.covering(to, ChangeId::MAX));
         let before =
@@ -55,15 +61,19 @@ impl Sum<'_> {
         let is_all_visible = ChangeId::last_of(run.footer.newest) <= self.until;
         let mut index = first;
         while index <= last {
-            let bounds = (from.filter(|_| index == first), to.filter(|_| index == last));
-            let is_inner = bounds == (None, None);
+            let bounds = KeyBounds {
+                from: if index == first { from } else { None },
+                to: if index == last { to } else { None },
+            };
+            let is_inner = bounds.from.is_none() && bounds.to.is_none();
             let begin = index;
             let mut child = Child::of(&node, index);
             if child.offset < self.done || child.oldest > self.until.revision {
                 // Skip this subtree: an earlier call has counted it, or all its creations and deletions are later than `until`.
             } else if is_inner && ChangeId::last_of(child.newest) <= self.until {
                 if is_all_visible {
-                    index = last - usize::from(to.is_some());
+                    // Add all children up to the one in which the range ends, in one step.
+                    index = if to.is_some() { last - 1 } else { last };
                     child = Child::of(&node, index);
                 }
                 self.sum += child.through - before(begin);

@@ -20,8 +20,12 @@ fn until_crash(disk: &MemoryDisk, rounds: usize) -> ([Model; 2], Vec<Kind>) {
     let mut durable = Model::default();
     let mut kinds = Vec::new();
     for round in 0..rounds {
-        (0..12).for_each(|_| model.change(&mut engine, &mut random, KEYS));
-        model.compacted = if round % 3 == 2 { Some(model.revision - 5) } else { model.compacted };
+        for _ in 0..12 {
+            model.change(&mut engine, &mut random, KEYS);
+        }
+        if round % 3 == 2 {
+            model.compacted = Some(model.revision - 5);
+        }
         let mut wanted = Wanted { checkpoint: true, compacted: model.compacted, merges: true };
         while let Some(job) = engine.next_job(wanted) {
             let kind = job.kind();
@@ -109,7 +113,9 @@ fn a_full_disk_loses_nothing() {
     let mut model = Model::default();
     let mut refused = 0;
     for round in 0..60 {
-        (0..10).for_each(|_| model.change(&mut engine, random, KEYS));
+        for _ in 0..10 {
+            model.change(&mut engine, random, KEYS);
+        }
         model.compacted = Some(model.revision);
         let used: usize = disk.names().iter().map(|name| disk.bytes(name).len()).sum();
         disk.set_capacity(if round == 59 { u64::MAX } else { used as u64 + random.u64(..60_000) });
@@ -130,7 +136,9 @@ fn a_checkpoint_that_meets_a_full_disk_leaves_no_files() {
     let random = &mut Rng::with_seed(3);
     let mut engine = block_on(crate::open(&disk)).unwrap();
     let mut model = Model::default();
-    (0..50).for_each(|_| model.change(&mut engine, random, KEYS));
+    for _ in 0..50 {
+        model.change(&mut engine, random, KEYS);
+    }
     let before = disk.names();
     let wanted = Wanted { checkpoint: true, ..Wanted::default() };
     for pages in 0.. {

@@ -67,7 +67,7 @@ impl Model {
             {
                 continue;
             }
-            let value = (random.u8(..3) > 0).then(|| value(random));
+            let value = if random.u8(..3) > 0 { Some(value(random)) } else { None };
             match &value {
                 Some(value) => engine.put(place, id, &key, head(value), value),
                 None => engine.delete(place, id, &key),
@@ -88,7 +88,7 @@ impl Model {
         let revision = random.u64(self.compacted.unwrap_or(0)..=self.revision);
         let within = ChangeId { revision: revision + 1, sub: random.u32(..12) };
         for until in [ChangeId::MAX, ChangeId::last_of(revision), within] {
-            self.compare_keys(reader, until, (&key(random, keys), &key(random, keys)));
+            self.compare_keys(reader, until, &key(random, keys), &key(random, keys));
         }
         let mut records = BTreeMap::new();
         for (key, value) in reader.cursor_at(&[]) {
@@ -107,7 +107,9 @@ impl Model {
                     Some(_) => next.is_some() && next <= compacted,
                     None => Some(id.revision) < compacted,
                 };
-                kept.extend((!is_dead).then_some(*id));
+                if !is_dead {
+                    kept.push(*id);
+                }
             }
         }
         kept.sort();
@@ -115,10 +117,10 @@ impl Model {
         let changes = reader.changes(from).map(|change| change.id);
         assert!(changes.eq(kept.iter().copied().filter(|id| *id >= from)));
         assert_eq!(reader.kept_changes(), kept.len() as u64);
-        self.compare_replaced(reader, kept, (random.u64(..=revision), revision));
+        self.compare_replaced(reader, kept, random.u64(..=revision), revision);
     }
 
-    fn compare_replaced(&self, reader: &Reader, mut kept: Vec<ChangeId>, (old, new): (u64, u64)) {
+    fn compare_replaced(&self, reader: &Reader, mut kept: Vec<ChangeId>, old: u64, new: u64) {
         let pairs = self.keys.values().flat_map(|versions| versions.windows(2));
         let pairs = pairs.filter(|it| it[0].1.is_some() && it[0].0.revision <= old);
         let expected: BTreeSet<_> =
@@ -136,7 +138,7 @@ impl Model {
         assert_eq!(left, kept);
     }
 
-    fn compare_keys(&self, reader: &Reader, until: ChangeId, (from, to): (&[u8], &[u8])) {
+    fn compare_keys(&self, reader: &Reader, until: ChangeId, from: &[u8], to: &[u8]) {
         let live = self.live(until);
         for (key, id, value) in &live {
             let entry = reader.find(key, until).unwrap();
@@ -157,7 +159,7 @@ impl Model {
             let expected = select(&|key| key >= from && to.is_none_or(|to| key < to));
             let mut count = Count::default();
             let steps =
-                std::iter::repeat_with(|| reader.count_at(&mut count, (from, to), until, &mut 1));
+                std::iter::repeat_with(|| reader.count_at(&mut count, from, to, until, &mut 1));
             assert_eq!(steps.take(100_000).flatten().next(), Some(expected.len() as u64));
         }
     }
@@ -177,6 +179,12 @@ pub(super) fn transfer(snapshot: &Snapshot, disk: &MemoryDisk) -> Engine {
 fn finish(engine: &mut Engine, job: Job, disk: &impl Disk) {
     let done = block_on(job.run(disk));
     engine.finish(done).unwrap();
+}
+
+fn finish_all(engine: &mut Engine, jobs: &mut Vec<Job>, disk: &impl Disk) {
+    for job in jobs.drain(..) {
+        finish(engine, job, disk);
+    }
 }
 
 fn run(seed: u64) {
@@ -212,7 +220,7 @@ fn run(seed: u64) {
             }
             130 => engine.set_defragmenting(true),
             131 | 132 => {
-                jobs.drain(..).for_each(|job| finish(&mut engine, job, &disk));
+                finish_all(&mut engine, &mut jobs, &disk);
                 engine = if random.bool() {
                     transfer(&engine.publish(), &disk)
                 } else {
@@ -234,10 +242,17 @@ fn run(seed: u64) {
             _ => {}
         }
     }
-    jobs.drain(..).for_each(|job| finish(&mut engine, job, &disk));
+    finish_all(&mut engine, &mut jobs, &disk);
+    check_defragmentation(&mut engine, &model, &disk);
+    model.compare(&engine, random, keys);
+    engine.publish().check().unwrap();
+}
+
+/// Defragments `engine`, and checks that no garbage is left on the disk.
+fn check_defragmentation(engine: &mut Engine, model: &Model, disk: &MemoryDisk) {
     engine.set_defragmenting(true);
     let wanted = Wanted { checkpoint: false, compacted: model.compacted, merges: true };
-    block_on(engine.settle(&disk, wanted)).unwrap();
+    block_on(engine.settle(disk, wanted)).unwrap();
     let sizes = engine.statistics();
     assert!(!engine.is_defragmenting() && engine.compacted() == model.compacted);
     assert_eq!((sizes.obsolete_bytes, disk.names().len() as u64), (0, sizes.files + 1));
@@ -249,8 +264,6 @@ fn run(seed: u64) {
     let view = engine.publish();
     let opened = crate::history::History::of(view.history.parts().cloned().collect(), 0, 0);
     assert_eq!(opened.record_bytes, view.history.record_bytes);
-    model.compare(&engine, random, keys);
-    engine.publish().check().unwrap();
 }
 
 #[test]

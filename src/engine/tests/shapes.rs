@@ -32,7 +32,9 @@ fn deleted_keys_are_skipped_and_counted_in_a_deep_tree() {
     let mut engine = Engine::new();
     let mut revision = 0;
     let keys = 12_000;
-    (0..keys).for_each(|number| write(&mut engine, &mut revision, &key(number), Some(b"")));
+    for number in 0..keys {
+        write(&mut engine, &mut revision, &key(number), Some(b""));
+    }
     let is_kept = |number: &u64| [0, 700, 701, 9000].contains(number);
     for number in (0..keys).filter(|number| !is_kept(number)) {
         write(&mut engine, &mut revision, &key(number), None);
@@ -44,10 +46,12 @@ fn deleted_keys_are_skipped_and_counted_in_a_deep_tree() {
         for (until, expected) in [(5000, 4900), (keys, 11_800), (keys + 999, 10_900), (revision, 3)]
         {
             let mut count = Count::default();
-            let range = (&key(100)[..], Some(&key(11_900)[..]));
+            let from = key(100);
+            let to = key(11_900);
             let until = ChangeId::last_of(until);
-            let mut steps =
-                std::iter::repeat_with(|| engine.count_at(&mut count, range, until, &mut 500));
+            let mut steps = std::iter::repeat_with(|| {
+                engine.count_at(&mut count, &from, Some(&to), until, &mut 500)
+            });
             assert_eq!(steps.find_map(|count| count), Some(expected));
         }
         defragment(&mut engine);
@@ -59,11 +63,12 @@ fn a_count_at_an_old_revision_does_not_read_updates() {
     let mut engine = Engine::new();
     let mut revision = 0;
     let keys = 4000;
-    (0..3 * keys)
-        .for_each(|number| write(&mut engine, &mut revision, &key(number % keys), Some(b"")));
+    for number in 0..3 * keys {
+        write(&mut engine, &mut revision, &key(number % keys), Some(b""));
+    }
     defragment(&mut engine);
     let until = ChangeId::last_of(2 * keys);
-    let count = engine.count_at(&mut Count::default(), (&key(10), None), until, &mut 200);
+    let count = engine.count_at(&mut Count::default(), &key(10), None, until, &mut 200);
     assert_eq!(count, Some(keys - 10));
 }
 
@@ -74,7 +79,9 @@ fn keys_may_be_longer_than_a_node_and_have_many_versions() {
     let long = |number: u8| [vec![b'x'; 70_000], vec![number]].concat();
     for number in 0..40 {
         write(&mut engine, &mut revision, &long(number % 10), Some(&[number]));
-        (0..50).for_each(|_| write(&mut engine, &mut revision, b"hot", Some(b"")));
+        for _ in 0..50 {
+            write(&mut engine, &mut revision, b"hot", Some(b""));
+        }
     }
     defragment(&mut engine);
     for number in 0..40 {
@@ -96,11 +103,15 @@ fn an_earlier_look_up_does_not_bring_back_a_key_whose_deletion_is_gone() {
         let mut found = Some(engine.publish().look_up([&b"a"[..]].into_iter(), Residence::Disk));
         write(&mut engine, &mut revision, b"a", None);
         write(&mut engine, &mut revision, b"b", Some(b"2"));
-        found.take_if(|_| is_adopted_first).into_iter().for_each(|found| engine.adopt(found));
+        if is_adopted_first {
+            engine.adopt(found.take().unwrap());
+        }
         engine.set_defragmenting(true);
         let wanted = Wanted { checkpoint: false, compacted: Some(revision), merges: true };
         block_on(engine.settle(&MemoryDisk::new(512), wanted)).unwrap();
-        found.into_iter().for_each(|found| engine.adopt(found));
+        if let Some(found) = found {
+            engine.adopt(found);
+        }
         assert_eq!(engine.place(b"a").1, None);
     }
 }
@@ -136,7 +147,9 @@ fn leaves_that_are_not_cached_give_the_same_entries() {
     let mut revision = 0;
     // Some leaves are longer than a read.
     let key = |number| [key(number), vec![0; if number % 999 == 0 { 9000 } else { 0 }]].concat();
-    (0..30_000).step_by(2).for_each(|it| write(&mut engine, &mut revision, &key(it), Some(b"")));
+    for number in (0..30_000).step_by(2) {
+        write(&mut engine, &mut revision, &key(number), Some(b""));
+    }
     block_on(engine.settle(&disk, Wanted { checkpoint: true, ..Wanted::default() })).unwrap();
     drop(engine);
     for first in [0, 1, 998] {
@@ -152,7 +165,8 @@ fn leaves_that_are_not_cached_give_the_same_entries() {
         engine.adopt(engine.look_up(keys.iter().map(Vec::as_slice), Residence::DiskUncached));
         for (number, key) in numbers.zip(&keys) {
             let found = engine.place(key).1.map(|entry| entry.id.revision);
-            assert_eq!(found, (number % 2 == 0).then_some(number / 2 + 1), "{number}");
+            let expected = if number % 2 == 0 { Some(number / 2 + 1) } else { None };
+            assert_eq!(found, expected, "{number}");
         }
     }
 }
