@@ -6,13 +6,11 @@ use std::sync::Arc;
 
 use crate::change::ChangeId;
 use crate::history::{Change, History};
-use crate::index::{Found, Index, Merges};
+use crate::index::{ALL_FOLDED, Found, Index, Merges};
 use crate::plan::Plan;
 use crate::reader::{RECORD_BYTES, Reader, Snapshot, Statistics};
 use crate::run::Entry;
 
-/// The compacted revision for merging tables without history, such as leases: each key keeps only its newest entry.
-pub(crate) const ALL_FOLDED: u64 = u64::MAX;
 /// Approximate size of an index entry without its key and payload.
 const ENTRY_BYTES: usize = 14;
 

@@ -32,6 +32,7 @@
 mod blob;
 mod change;
 mod check;
+mod choice;
 mod cpu;
 mod damage;
 mod directory;
@@ -57,6 +58,7 @@ mod transfer;
 
 pub use blob::allow_rechecks;
 pub use change::ChangeId;
+pub use choice::Wanted;
 pub use damage::{Damage, Observer, observe};
 pub use directory::{CHECKPOINT_FILE, Failure, is_tree, remove, remove_files, replace};
 pub use engine::{Engine, InsertionPoint};
@@ -67,7 +69,7 @@ pub use open::{open, read};
 pub use reader::{Reader, Snapshot, Statistics};
 pub use run::{Entry, Residence};
 pub use salvage::{Replacements, Salvage};
-pub use schedule::{Finished, Wanted};
+pub use schedule::Finished;
 pub use scrub::{StoredFile, verify_file};
 pub use staging::Incoming;
 pub use transfer::{CHUNK_BYTES, Export, Import};

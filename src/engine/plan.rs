@@ -51,7 +51,7 @@ pub(crate) struct Plan {
     pub(crate) deleting: usize,
     pub(crate) defragmentation: Option<Defragmentation>,
     /// Whether the last search for files to merge or rewrite found none, and no job has finished since. Saves a new search.
-    pub(crate) is_settled: bool,
+    pub(crate) is_idle: bool,
     /// Whether a compaction goes before a due checkpoint. The two alternate, so that neither starves.
     pub(crate) is_compaction_next: bool,
     pub(crate) unwritten_bytes: u64,
@@ -67,6 +67,14 @@ impl Plan {
 
     pub(crate) fn runs(&self, kind: Kind) -> bool {
         self.running.iter().any(|job| job.kind == kind)
+    }
+
+    /// Whether a defragmentation is copying files now, and `blob` is one of the old files that it may have to copy.
+    pub(crate) fn is_defragmenting_file(&self, blob: &Blob) -> bool {
+        let Some(Defragmentation::Copy { before }) = self.defragmentation else {
+            return false;
+        };
+        blob.file().is_some_and(|file| file.number < before)
     }
 
     pub(crate) fn retire(&mut self, role: Role, blob: &Blob) {

@@ -10,7 +10,8 @@ use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::insist;
 use crate::history::{Change, Changes, History, Replaced};
-use crate::index::{Count, Cursor, Found, Index, Keys};
+use crate::index::{ALL_FOLDED, Count, Cursor, Found, Index, Keys};
+use crate::output::Role;
 use crate::run::{Entry, Residence, RunCursor, descend};
 
 /// Approximate overhead of a record in the unversioned tables (leases, users and so on), beyond its key and value.
@@ -61,6 +62,17 @@ impl Deref for Snapshot {
 impl fmt::Debug for Reader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reader").field("last", &self.history.last()).finish_non_exhaustive()
+    }
+}
+
+impl Reader {
+    /// The index of `role`, and the revision before which a merge of its runs keeps only the newest change of each key.
+    pub(crate) fn index(&self, role: Role) -> (&Index, u64) {
+        if role == Role::Keys {
+            (&self.keys, self.history.compacted_before)
+        } else {
+            (&self.tables, ALL_FOLDED)
+        }
     }
 }
 

@@ -10,13 +10,13 @@ use urd_wal::disk::{Disk, ReadDisk};
 
 use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
+use crate::choice::Wanted;
 use crate::damage::Damage;
 use crate::directory::{self, CHECKPOINT_FILE, Failure};
 use crate::engine::Engine;
 use crate::history::{Change, Part};
 use crate::output::Role;
 use crate::reader::Reader;
-use crate::schedule::Wanted;
 use crate::staging::Incoming;
 
 /// Intact copies of damaged records from other members, as [`Reader::record`] returns them.

@@ -1,35 +1,23 @@
-//! Chooses the next job, and takes over the results of finished ones.
+//! Begins the next job, and takes over the results of finished ones.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use urd_wal::disk::Disk;
 
 use crate::blob::{Blob, Checked};
+use crate::choice::{NextJob, Wanted, choose};
 use crate::directory::{CHECKPOINT_FILE, Failure};
-use crate::engine::{ALL_FOLDED, Engine};
-use crate::history::{Compaction, Part, Rewrite, Segment, worth_rewriting};
-use crate::index::{Index, tier};
+use crate::engine::Engine;
+use crate::history::{Compaction, Part, Rewrite, Segment};
 use crate::job::{Done, Job, Kind, Work};
 use crate::manifest::Manifest;
 use crate::output::{Output, Role, Source};
 use crate::plan::Defragmentation;
 use crate::reader::Reader;
-use crate::run::{Merge, Run};
+use crate::run::{Merge, Run, total_bytes, total_entries};
 
 /// Bytes of changes in memory at which a bulk load writes a checkpoint.
 const LOAD_BYTES: u64 = 96 << 20;
-
-/// The background jobs that the engine's caller allows now.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Wanted {
-    /// A checkpoint is due.
-    pub checkpoint: bool,
-    /// The revision up to which a compaction job may remove superseded changes. `None` allows no compaction.
-    pub compacted: Option<u64>,
-    /// Whether merges of runs and rewrites of history segments may begin. Both need free disk space.
-    pub merges: bool,
-}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Finished {
@@ -38,14 +26,6 @@ pub struct Finished {
 }
 
 impl Reader {
-    fn index(&self, role: Role) -> (&Index, u64) {
-        if role == Role::Keys {
-            (&self.keys, self.history.compacted_before)
-        } else {
-            (&self.tables, ALL_FOLDED)
-        }
-    }
-
     /// Plans the files for all segments and runs that are only in memory. `number` allocates a file number.
     pub(crate) fn flush(&self, mut number: impl FnMut() -> u64) -> Vec<Output> {
         let parts: Vec<Part> = self.history.parts().skip(self.history.files()).cloned().collect();
@@ -68,9 +48,10 @@ impl Reader {
     fn merge(&self, role: Role, runs: std::ops::Range<usize>, number: u64) -> Output {
         let (index, folded) = self.index(role);
         let inputs = index.runs[runs.clone()].to_vec();
-        let (bytes, entries) = sizes(&inputs);
+        let bytes = total_bytes(&inputs);
+        let entries = total_entries(&inputs);
         // Estimate the merged file's size optimistically: assume that this merge drops every obsolete entry of the whole index.
-        let garbage = sizes(&index.runs).1.saturating_sub(self.kept(role));
+        let garbage = total_entries(&index.runs).saturating_sub(self.kept(role));
         let estimate = bytes / entries.max(1) * entries.saturating_sub(garbage);
         let merge = Merge::new(inputs, folded, runs.start > 0);
         Output::new(role, number, Source::Merge(Box::new(merge)), estimate)
@@ -80,79 +61,42 @@ impl Reader {
     fn kept(&self, role: Role) -> u64 {
         if role == Role::Keys { self.history.kept } else { self.tables.live }
     }
-
-    /// The positions of an index's oldest run files that are worth merging. `None` if that frees less than about a third of them.
-    fn with_garbage(&self, role: Role) -> Option<std::ops::Range<usize>> {
-        let (index, folded) = self.index(role);
-        let files = &index.runs[..index.files()];
-        let old = &files[..files.partition_point(|run| run.footer.oldest < folded)];
-        let is_worth = if role == Role::Keys {
-            3 * sizes(&index.runs).1.saturating_sub(self.history.kept) >= sizes(old).1
-        } else {
-            // For tables (leases, users, v2), measure garbage in bytes rather than entries: their records vary widely in size.
-            2 * old.iter().map(|run| run.blob.len() as u64).sum::<u64>()
-                >= 3 * self.table_bytes + 4096
-        };
-        (is_worth && can_shrink(old, folded)).then_some(0..old.len())
-    }
-}
-
-/// The total bytes and the total entries of `runs`.
-fn sizes(runs: &[Arc<Run>]) -> (u64, u64) {
-    let sum = |size: fn(&Run) -> u64| runs.iter().map(|run| size(run)).sum();
-    (sum(|run| run.blob.len() as u64), sum(|run| run.footer.entries))
-}
-
-/// Whether a merge of `runs` can gain anything: there are several, or the only one is not compacted up to revision `folded` yet.
-fn can_shrink(runs: &[Arc<Run>], folded: u64) -> bool {
-    match runs {
-        [run] => run.footer.folded < folded && run.footer.folded <= run.footer.newest,
-        _ => !runs.is_empty(),
-    }
 }
 
 impl Engine {
     /// The next job that can begin now. A checkpoint includes all changes so far, so do not call this between changes that must
     /// become durable together, such as those of one raft entry.
-    pub fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
-        let compaction =
-            wanted.compacted.filter(|target| *target >= self.data.history.compacted_before);
-        let plan = &self.plan;
-        if !plan.runs(Kind::Checkpoint) && !plan.runs(Kind::Compaction) {
-            let is_ordered = matches!(
-                plan.defragmentation,
-                Some(Defragmentation::Flush { .. } | Defragmentation::Commit { .. })
-            );
-            let checkpoint = wanted.checkpoint || is_ordered && compaction.is_none();
-            let can_compact = !plan.runs(Kind::Rewrite) && (plan.is_compaction_next || !checkpoint);
-            if let Some(target) = compaction.filter(|_| can_compact) {
-                self.seal();
-                self.plan.is_compaction_next = false;
-                let compaction = Compaction::new(&mut self.data.history, target);
-                return Some(self.plan.begin(Kind::Compaction, Work::Compaction(compaction)));
+    pub fn next_job(&mut self, allowed: Wanted) -> Option<Job> {
+        match choose(&self.plan, &self.data, allowed) {
+            NextJob::Compaction { until } => Some(self.begin_compaction(until)),
+            NextJob::Checkpoint => Some(self.begin_checkpoint()),
+            NextJob::Merge { role, runs } => {
+                let output = self.data.merge(role, runs, self.plan.file_number());
+                Some(self.plan.begin(Kind::Merge, Work::Output(output)))
             }
-            if checkpoint {
-                return Some(self.begin_checkpoint());
+            NextJob::Rewrite { segments } => {
+                let parts = &self.data.history.sealed[segments];
+                let output = Output::of_parts(self.plan.file_number(), parts);
+                Some(self.plan.begin(Kind::Rewrite, Work::Output(output)))
+            }
+            NextJob::CommitDefragmentation => {
+                self.plan.is_idle = true;
+                self.plan.defragmentation = Some(Defragmentation::Commit { after: self.plan.jobs });
+                Some(self.begin_checkpoint())
+            }
+            NextJob::Wait => None,
+            NextJob::Idle => {
+                self.plan.is_idle = true;
+                None
             }
         }
-        if !wanted.merges || self.plan.is_settled {
-            return None;
-        }
-        // Postpone rewrites and merges that free space until the compaction is complete, when they free more.
-        let is_compacted = compaction.is_none() && !self.plan.runs(Kind::Compaction);
-        let job = [Role::Keys, Role::Tables]
-            .into_iter()
-            .find_map(|role| self.next_merge(role, is_compacted));
-        let job = job.or_else(|| if is_compacted { self.next_rewrite() } else { None });
-        self.plan.is_settled = job.is_none() && is_compacted;
-        if job.is_none()
-            && self.plan.running.is_empty()
-            && let Some(Defragmentation::Copy { .. }) = self.plan.defragmentation
-        {
-            self.plan.defragmentation = Some(Defragmentation::Commit { after: self.plan.jobs });
-            return Some(self.begin_checkpoint());
-        }
-        job
+    }
+
+    fn begin_compaction(&mut self, until: u64) -> Job {
+        self.seal();
+        self.plan.is_compaction_next = false;
+        let compaction = Compaction::new(&mut self.data.history, until);
+        self.plan.begin(Kind::Compaction, Work::Compaction(compaction))
     }
 
     /// Begins a checkpoint of all changes so far.
@@ -185,49 +129,6 @@ impl Engine {
         plan.begin(Kind::Checkpoint, Work::Checkpoint { outputs, manifest, name, obsolete })
     }
 
-    /// Whether a defragmentation is copying files now, and `blob` is one of the old files that it may have to copy.
-    fn is_defragmented(&self, blob: &Blob) -> bool {
-        let Some(Defragmentation::Copy { before }) = self.plan.defragmentation else {
-            return false;
-        };
-        blob.file().is_some_and(|file| file.number < before)
-    }
-
-    fn next_merge(&mut self, role: Role, is_compacted: bool) -> Option<Job> {
-        let (index, folded) = self.data.index(role);
-        let files = &index.runs[..index.files()];
-        let jobs = self.plan.running.iter().filter(|job| job.role == role);
-        let busy = jobs.filter_map(|job| index.position(job.runs.last()?)).max();
-        let old = files.iter().rposition(|run| self.is_defragmented(&run.blob));
-        let all = old.map(|last| 0..last + 1).filter(|all| can_shrink(&files[all.clone()], folded));
-        let whole = all.or_else(|| self.data.with_garbage(role).filter(|_| is_compacted));
-        let runs = match (whole, busy) {
-            (Some(whole), None) => whole,
-            (_, busy) => {
-                let free = &files[busy.map_or(0, |last| last + 1)..];
-                files.len() - tier(free.iter().map(|run| run.blob.size()))..files.len()
-            }
-        };
-        if runs.is_empty() {
-            return None;
-        }
-        let output = self.data.merge(role, runs, self.plan.file_number());
-        Some(self.plan.begin(Kind::Merge, Work::Output(output)))
-    }
-
-    fn next_rewrite(&mut self) -> Option<Job> {
-        if self.plan.runs(Kind::Rewrite) {
-            return None;
-        }
-        let files = &self.data.history.sealed[..self.data.history.files()];
-        let parts = worth_rewriting(files, |part| {
-            part.dead_bytes() >= part.live_bytes()
-                || part.dead_bytes() > 0 && self.is_defragmented(&part.segment.blob)
-        })?;
-        let output = Output::of_parts(self.plan.file_number(), &files[parts]);
-        Some(self.plan.begin(Kind::Rewrite, Work::Output(output)))
-    }
-
     /// Installs the result of a job. Readers see it after the next [`Engine::publish`].
     ///
     /// # Errors
@@ -238,7 +139,7 @@ impl Engine {
         let job = self.plan.running.remove(position.expect("invariant: the job is of this engine"));
         assert_eq!(job.kind, kind, "invariant: job {number} ends as what it began");
         let mut finished = Finished::default();
-        self.plan.is_settled = false;
+        self.plan.is_idle = false;
         for (output, blob) in files {
             if result.is_err() || job.is_stale && output.role != Role::Tables {
                 self.plan.retire(output.role, &blob);

@@ -6,11 +6,11 @@
 
 use urd_wal::disk::Disk;
 
+use crate::choice::Wanted;
 use crate::directory::{self, CHECKPOINT_FILE, Failure, file_number};
 use crate::engine::Engine;
 use crate::open::{open, read_named};
 use crate::reader::Reader;
-use crate::schedule::Wanted;
 
 pub(crate) const INCOMING_FILE: &str = "checkpoint.staged";
 /// The bits of a file number from this one up are its generation. A staged store gets a new generation, so that its file names

@@ -18,6 +18,9 @@ use crate::change::ChangeId;
 use crate::run::filter::Hash;
 use crate::run::{Entry, Node, Residence, Run};
 
+/// The compacted revision for merging tables without history, such as leases: each key keeps only its newest entry.
+pub(crate) const ALL_FOLDED: u64 = u64::MAX;
+
 #[derive(Default)]
 pub(crate) struct Index {
     pub(crate) runs: Vec<Arc<Run>>,

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::build::Builder;
-use super::{Entry, Node, Run, filter};
+use super::{Entry, Node, Run, filter, total_bytes, total_entries};
 use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
 
@@ -86,8 +86,8 @@ impl Merge {
     /// Begins a merge of `inputs`. `has_filter` gives the new run a Bloom filter. The index's oldest run needs none, since nearly
     /// all look-ups that reach it find their key.
     pub(crate) fn new(inputs: Vec<Arc<Run>>, folded: u64, has_filter: bool) -> Self {
-        let entries = inputs.iter().map(|run| run.footer.entries).sum();
-        let builder = Builder::new(if has_filter { filter::bytes_for(entries) } else { 0 }, folded);
+        let filter_bytes = if has_filter { filter::bytes_for(total_entries(&inputs)) } else { 0 };
+        let builder = Builder::new(filter_bytes, folded);
         Self { places: vec![(0, 0); inputs.len()], inputs, builder, folded }
     }
 
@@ -107,10 +107,9 @@ impl Merge {
         let mut scan = Scan { run: None, node: leaf, offset: 0, next: 0, index: 0, cell: None };
         scan.load()?;
         scans.push(scan);
-        let entries = runs.iter().map(|run| run.footer.entries).sum::<u64>() + leaf.len() as u64;
+        let entries = total_entries(runs) + leaf.len() as u64;
         let mut builder = Builder::new(filter::bytes_for(entries), folded);
-        let bytes = runs.iter().map(|run| run.blob.len()).sum::<usize>();
-        let mut out = Vec::with_capacity(bytes + 64 * leaf.len() + 256);
+        let mut out = Vec::with_capacity(total_bytes(runs) as usize + 64 * leaf.len() + 256);
         merge(&mut scans, folded, usize::MAX, &mut builder, &mut out)?;
         Ok(out)
     }

@@ -8,6 +8,8 @@ mod node;
 mod prefetch;
 mod sum;
 
+use std::sync::Arc;
+
 pub(crate) use self::cursor::RunCursor;
 use self::filter::Hash;
 pub(crate) use self::merge::Merge;
@@ -96,6 +98,15 @@ impl Child {
 pub(crate) struct Run {
     pub(crate) blob: Blob,
     pub(crate) footer: Footer,
+}
+
+/// The bytes of all `runs`, without page checksums and trailers.
+pub(crate) fn total_bytes(runs: &[Arc<Run>]) -> u64 {
+    runs.iter().map(|run| run.blob.len() as u64).sum()
+}
+
+pub(crate) fn total_entries(runs: &[Arc<Run>]) -> u64 {
+    runs.iter().map(|run| run.footer.entries).sum()
 }
 
 impl Run {
