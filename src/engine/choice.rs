@@ -164,7 +164,7 @@ fn segments_to_rewrite(plan: &Plan, data: &Reader) -> Option<Range<usize>> {
         return None;
     }
     let files = &data.history.sealed[..data.history.files()];
-    worth_rewriting(files, |part| {
+    worth_rewriting(files, &data.sizes, |part| {
         part.dead_bytes() >= part.live_bytes()
             || part.dead_bytes() > 0 && plan.is_defragmenting_file(&part.segment.blob)
     })

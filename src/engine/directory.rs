@@ -14,14 +14,10 @@ use crate::damage::{Damage, REMEDY};
 use crate::manifest::{self, FORMAT, Manifest};
 use crate::map::Map;
 use crate::output::{Output, Role};
+use crate::sizes::Sizes;
 
 /// The name of the manifest.
 pub const CHECKPOINT_FILE: &str = "checkpoint";
-/// Bytes of a new file that are written and flushed at a time, so that a raft log write never queues behind more at the disk. 2
-/// MiB is also a huge page: the page cache can keep each write as one, which reduces TLB misses when the file is read.
-const PIECE_BYTES: usize = if cfg!(test) { PAGE_BYTES } else { 2 << 20 };
-/// Calls of `Output::next_piece` between two checks whether writing a file was cancelled. Together they read about 32 MiB.
-const STEPS_AT_ONCE: usize = if cfg!(test) { 2 } else { 512 };
 
 #[derive(Debug, Error)]
 pub enum Failure {
@@ -169,11 +165,12 @@ fn absent<D: Disk>(disk: &D, name: &str, removal: io::Result<()>) -> Result<(), 
 pub(crate) async fn write<D: Disk>(
     disk: &D,
     output: Output,
+    sizes: &Sizes,
     is_canceled: &AtomicBool,
 ) -> Result<(Output, Blob), Failure> {
     let name = output.role.file_name(output.number);
     let file = disk.open_cached(&name).await.map_err(Failure::of(disk, "create", &name))?;
-    let written = fill(disk, &file, &name, output, is_canceled).await;
+    let written = fill(disk, &file, &name, output, sizes, is_canceled).await;
     let closed = file.close().await.map_err(Failure::of(disk, "close", &name));
     let open = async {
         let output = closed.and(written)?;
@@ -193,12 +190,14 @@ async fn fill<D: Disk>(
     file: &D::File,
     name: &str,
     output: Output,
+    sizes: &Sizes,
     is_canceled: &AtomicBool,
 ) -> Result<Output, Failure> {
+    let Sizes { write_bytes, steps_per_cancel_check, .. } = *sizes;
     let io = Failure::of(disk, "write", name);
     // Reserve the space first, so that a file that cannot fit fails before it takes the last free space from the log.
     let reserved = output.estimate / PAGE_BYTES as u64 * PAGE_BYTES as u64;
-    if reserved > PIECE_BYTES as u64 {
+    if reserved > write_bytes as u64 {
         file.allocate(reserved).await.map_err(&io)?;
     }
     let shared: Arc<Mutex<Checked<Output>>> = Arc::new(Mutex::new(Ok(output)));
@@ -211,7 +210,7 @@ async fn fill<D: Disk>(
         // The iterator is lazy, so the file's contents are computed on the I/O thread that writes them.
         let pieces = std::iter::from_fn(move || {
             let mut state = shared.lock().unwrap_or_else(PoisonError::into_inner);
-            match state.as_mut().ok()?.next_piece(PIECE_BYTES) {
+            match state.as_mut().ok()?.next_piece(write_bytes) {
                 Ok(piece) => piece,
                 Err(damage) => {
                     *state = Err(damage);
@@ -219,8 +218,8 @@ async fn fill<D: Disk>(
                 }
             }
         });
-        let pieces = pieces.take(STEPS_AT_ONCE).filter(|(_, piece)| !piece.is_empty());
-        file.write_pieces(pieces, PIECE_BYTES / 2).await.map_err(|(_, source)| io(source))?;
+        let pieces = pieces.take(steps_per_cancel_check).filter(|(_, piece)| !piece.is_empty());
+        file.write_pieces(pieces, write_bytes / 2).await.map_err(|(_, source)| io(source))?;
     }
     let taken = Blob::in_memory(Vec::new()).damage(0, "taken");
     let output = std::mem::replace(&mut *lock(), Err(taken))?;

@@ -10,6 +10,7 @@ use crate::index::{ALL_FOLDED, Found, Index, Merges};
 use crate::plan::Plan;
 use crate::reader::{RECORD_BYTES, Reader, Snapshot, Statistics};
 use crate::run::Entry;
+use crate::sizes::Sizes;
 
 /// Approximate size of an index entry without its key and payload.
 const ENTRY_BYTES: usize = 14;
@@ -52,6 +53,29 @@ impl Engine {
     /// An empty engine. Its checkpoints must go to an empty directory.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Sets the thresholds for all later changes and jobs. An engine that is made, opened or installed has the default ones.
+    ///
+    /// # Panics
+    /// If a size is outside the bounds that [`Sizes`] documents.
+    pub fn set_sizes(&mut self, sizes: Sizes) {
+        sizes.assert_valid();
+        self.data.sizes = sizes;
+        // Other segments may be worth a rewrite now.
+        self.plan.is_idle = false;
+    }
+
+    /// This engine after [`Engine::set_sizes`].
+    #[must_use]
+    pub fn with_sizes(mut self, sizes: Sizes) -> Self {
+        self.set_sizes(sizes);
+        self
+    }
+
+    /// The thresholds in use, for passing them on to an engine that replaces this one.
+    pub fn sizes(&self) -> Sizes {
+        self.data.sizes
     }
 
     /// Creates an engine that continues from existing `data`. The files that it writes are numbered from `next_file`.
@@ -101,18 +125,19 @@ impl Engine {
 
     #[inline]
     fn append(&mut self, place: InsertionPoint, change: &Change<'_>) {
-        let Reader { keys, history, .. } = &mut self.data;
+        let Reader { keys, history, sizes, .. } = &mut self.data;
         assert_eq!(
             place.after,
             history.last(),
             "invariant: a place is used before the next change"
         );
         let Change { id, key, is_live, previous, head, .. } = *change;
-        let record_bytes = history.push(change);
+        let record_bytes = history.push(change, sizes);
         self.plan.unwritten_bytes += record_bytes + (key.len() + head.len() + ENTRY_BYTES) as u64;
         let entry = Entry { key, id, is_live, was_live: previous.is_some(), payload: head };
-        if keys.insert(place.position, &entry) {
-            keys.seal(&mut self.key_merges, history.compacted_before);
+        keys.insert(place.position, &entry);
+        if keys.is_buffer_full(sizes) {
+            keys.seal(&mut self.key_merges, history.compacted_before, sizes);
         }
     }
 
@@ -177,7 +202,7 @@ impl Engine {
         before: Option<usize>,
         value: Option<&[u8]>,
     ) {
-        let Reader { tables, table_bytes, .. } = &mut self.data;
+        let Reader { tables, table_bytes, sizes, .. } = &mut self.data;
         let was_live = before.is_some();
         let is_live = value.is_some();
         let bytes = |length: usize| (key.len() + length) as u64 + RECORD_BYTES;
@@ -190,17 +215,18 @@ impl Engine {
         }
         self.plan.unwritten_bytes += bytes(payload.len());
         let entry = Entry { key, id: ChangeId::default(), is_live, was_live, payload };
-        if tables.insert(position, &entry) {
-            tables.seal(&mut self.table_merges, ALL_FOLDED);
+        tables.insert(position, &entry);
+        if tables.is_buffer_full(sizes) {
+            tables.seal(&mut self.table_merges, ALL_FOLDED, sizes);
         }
     }
 
     /// Moves all buffered changes into immutable index runs and history segments, in memory.
     pub(crate) fn seal(&mut self) {
-        let Reader { keys, tables, history, .. } = &mut self.data;
-        keys.seal(&mut self.key_merges, history.compacted_before);
-        tables.seal(&mut self.table_merges, ALL_FOLDED);
-        history.seal();
+        let Reader { keys, tables, history, sizes, .. } = &mut self.data;
+        keys.seal(&mut self.key_merges, history.compacted_before, sizes);
+        tables.seal(&mut self.table_merges, ALL_FOLDED, sizes);
+        history.seal(sizes);
     }
 
     /// Makes all changes, and the results of all finished jobs, visible to readers.
@@ -214,6 +240,7 @@ impl Engine {
             history: data.history.share(),
             table_bytes: data.table_bytes,
             expects_scattered_reads: Arc::clone(&data.expects_scattered_reads),
+            sizes: data.sizes,
         }));
         self.snapshot()
     }

@@ -20,6 +20,7 @@ use crate::directory::{self, Failure};
 use crate::history::{Compacted, Compaction};
 use crate::manifest::Manifest;
 use crate::output::{Output, Role};
+use crate::sizes::Sizes;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -50,6 +51,7 @@ pub struct Job {
     pub(crate) kind: Kind,
     pub(crate) number: u64,
     pub(crate) work: Work,
+    pub(crate) sizes: Sizes,
     pub(crate) is_canceled: Arc<AtomicBool>,
 }
 
@@ -71,7 +73,7 @@ impl Job {
 
     /// Runs the job in the engine's directory. Long computations run on the disk's threads.
     pub async fn run<D: Disk>(self, disk: &D) -> Done {
-        let Self { kind, number, work, is_canceled } = self;
+        let Self { kind, number, work, sizes, is_canceled } = self;
         let mut done = Done { kind, number, files: Vec::new(), compacted: None, result: Ok(()) };
         let run = async {
             match work {
@@ -79,12 +81,13 @@ impl Job {
                     done.compacted = Some(disk.compute(move || compaction.run()).await?)
                 }
                 Work::Output(output) => {
-                    done.files.push(directory::write(disk, output, &is_canceled).await?)
+                    done.files.push(directory::write(disk, output, &sizes, &is_canceled).await?)
                 }
                 Work::Checkpoint { outputs, manifest, name, obsolete } => {
                     let draft = format!("{name}.new");
                     let files = &mut done.files;
-                    let written = write_all(disk, outputs, manifest, &draft, &is_canceled, files);
+                    let written =
+                        write_all(disk, outputs, manifest, &draft, &sizes, &is_canceled, files);
                     if let Err(failure) = written.await {
                         discard(disk, &draft, files).await?;
                         return Err(failure);
@@ -123,11 +126,12 @@ async fn write_all<D: Disk>(
     outputs: Vec<Output>,
     mut manifest: Manifest,
     draft: &str,
+    sizes: &Sizes,
     is_canceled: &AtomicBool,
     files: &mut Vec<(Output, Blob)>,
 ) -> Result<(), Failure> {
     for output in outputs {
-        let (output, blob) = directory::write(disk, output, is_canceled).await?;
+        let (output, blob) = directory::write(disk, output, sizes, is_canceled).await?;
         manifest.add(output.role, blob.file().expect("invariant: it is a file"));
         files.push((output, blob));
     }

@@ -12,7 +12,7 @@
 //! New segments and runs are in memory. All other work is a [`Job`], which [`Engine::next_job`] chooses, the owner runs, and
 //! [`Engine::finish`] takes back: a checkpoint, a merge of runs, a compaction, or a rewrite of segments.
 //! [`Export`] and [`Import`] copy a snapshot to another directory. `docs/storage.md` explains the design, and `FORMAT.md` has the
-//! bytes.
+//! bytes. [`Sizes`] has the thresholds of the writer and the jobs.
 //!
 //! # What it may know
 //!
@@ -51,6 +51,7 @@ mod run;
 mod salvage;
 mod schedule;
 mod scrub;
+mod sizes;
 mod staging;
 #[cfg(test)]
 mod tests;
@@ -71,6 +72,7 @@ pub use run::{Entry, Residence};
 pub use salvage::{Replacements, Salvage};
 pub use schedule::Finished;
 pub use scrub::{StoredFile, verify_file};
+pub use sizes::Sizes;
 pub use staging::Incoming;
 pub use transfer::{CHUNK_BYTES, Export, Import};
 pub use urd_wal::disk::Disk;

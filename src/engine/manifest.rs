@@ -10,6 +10,7 @@ use crate::numbers::{Input, put_numbers};
 use crate::output::Role;
 use crate::reader::Reader;
 use crate::run::Run;
+use crate::sizes::Sizes;
 
 /// A manifest's first bytes. The tree files of 0.1.0 begin the same way, so 0.1.0 recognizes a manifest as a newer format.
 pub(crate) const MAGIC: [u8; 8] = *b"urd-tree";
@@ -142,6 +143,7 @@ impl Manifest {
             history: History::of(parts, self.kept_bytes, self.compacted_before),
             table_bytes: self.table_bytes,
             expects_scattered_reads: Arc::default(),
+            sizes: Sizes::default(),
         })
     }
 }

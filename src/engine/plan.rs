@@ -11,6 +11,7 @@ use crate::job::{Job, Kind, Work};
 use crate::output::{Output, Role, Source};
 use crate::reader::Reader;
 use crate::run::Run;
+use crate::sizes::Sizes;
 
 /// A background job of the engine, such as a merge or a checkpoint, that has begun and not finished.
 pub(crate) struct Running {
@@ -96,7 +97,7 @@ impl Plan {
         }
     }
 
-    pub(crate) fn begin(&mut self, kind: Kind, work: Work) -> Job {
+    pub(crate) fn begin(&mut self, kind: Kind, work: Work, sizes: Sizes) -> Job {
         let (role, runs) = match &work {
             Work::Output(Output { role, source: Source::Merge(merge), .. }) => {
                 (*role, merge.inputs.clone())
@@ -127,7 +128,7 @@ impl Plan {
         self.jobs += 1;
         let number = self.jobs;
         let is_canceled = Arc::<AtomicBool>::default();
-        let job = Job { kind, number, work, is_canceled: Arc::clone(&is_canceled) };
+        let job = Job { kind, number, work, sizes, is_canceled: Arc::clone(&is_canceled) };
         self.running.push(Running { number, kind, runs, role, is_canceled, is_stale: false });
         job
     }

@@ -13,6 +13,7 @@ use crate::history::{Change, Changes, History, Replaced};
 use crate::index::{ALL_FOLDED, Count, Cursor, Found, Index, Keys};
 use crate::output::Role;
 use crate::run::{Entry, Residence, RunCursor, descend};
+use crate::sizes::Sizes;
 
 /// Approximate overhead of a record in the unversioned tables (leases, users and so on), beyond its key and value.
 pub(crate) const RECORD_BYTES: u64 = 12;
@@ -45,6 +46,8 @@ pub struct Reader {
     /// Bytes of the live records in the unversioned tables, such as those of leases and users.
     pub(crate) table_bytes: u64,
     pub(crate) expects_scattered_reads: Arc<AtomicBool>,
+    /// The writer's thresholds. A snapshot has them only for its export, which makes files of the segments in memory.
+    pub(crate) sizes: Sizes,
 }
 
 /// An immutable snapshot of the engine's data. Clones share it, and keep its files readable.

@@ -32,7 +32,7 @@ impl Reader {
         let mut outputs = Vec::new();
         let mut rest = &parts[..];
         while !rest.is_empty() {
-            let (fitting, later) = rest.split_at(Rewrite::fitting(rest));
+            let (fitting, later) = rest.split_at(Rewrite::fitting(rest, &self.sizes));
             outputs.push(Output::of_parts(number(), fitting));
             rest = later;
         }
@@ -72,12 +72,12 @@ impl Engine {
             NextJob::Checkpoint => Some(self.begin_checkpoint()),
             NextJob::Merge { role, runs } => {
                 let output = self.data.merge(role, runs, self.plan.file_number());
-                Some(self.plan.begin(Kind::Merge, Work::Output(output)))
+                Some(self.plan.begin(Kind::Merge, Work::Output(output), self.data.sizes))
             }
             NextJob::Rewrite { segments } => {
                 let parts = &self.data.history.sealed[segments];
                 let output = Output::of_parts(self.plan.file_number(), parts);
-                Some(self.plan.begin(Kind::Rewrite, Work::Output(output)))
+                Some(self.plan.begin(Kind::Rewrite, Work::Output(output), self.data.sizes))
             }
             NextJob::CommitDefragmentation => {
                 self.plan.is_idle = true;
@@ -95,8 +95,8 @@ impl Engine {
     fn begin_compaction(&mut self, until: u64) -> Job {
         self.seal();
         self.plan.is_compaction_next = false;
-        let compaction = Compaction::new(&mut self.data.history, until);
-        self.plan.begin(Kind::Compaction, Work::Compaction(compaction))
+        let compaction = Compaction::new(&mut self.data.history, until, &self.data.sizes);
+        self.plan.begin(Kind::Compaction, Work::Compaction(compaction), self.data.sizes)
     }
 
     /// Begins a checkpoint of all changes so far.
@@ -126,7 +126,8 @@ impl Engine {
         let obsolete = plan.obsolete.clone();
         manifest.number = plan.checkpoint + 1;
         let name = plan.manifest.unwrap_or(CHECKPOINT_FILE);
-        plan.begin(Kind::Checkpoint, Work::Checkpoint { outputs, manifest, name, obsolete })
+        let work = Work::Checkpoint { outputs, manifest, name, obsolete };
+        plan.begin(Kind::Checkpoint, work, self.data.sizes)
     }
 
     /// Installs the result of a job. Readers see it after the next [`Engine::publish`].

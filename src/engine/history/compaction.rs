@@ -11,9 +11,8 @@ use super::{History, Marks, Part};
 use crate::blob::Checked;
 use crate::change::ChangeId;
 use crate::cpu::give_way;
+use crate::sizes::Sizes;
 
-/// A compaction job ends after about this many changes, at the end of a revision, so that it does not delay checkpoints long.
-const CHANGES_MAX: usize = if cfg!(test) { 40 } else { 1 << 19 };
 /// While old key versions are marked as dead, the one that is this many further on is prefetched into the CPU's cache.
 const SLOTS_AHEAD: usize = 8;
 /// Number of changes after which a compaction yields the CPU.
@@ -23,6 +22,8 @@ pub(crate) struct Compaction {
     /// The history to compact. None of its segments is changed by later writes.
     history: History,
     target: u64,
+    /// The job ends after about this many changes, at the end of a revision.
+    changes_max: usize,
 }
 
 pub(crate) struct Compacted {
@@ -36,11 +37,11 @@ pub(crate) struct Compacted {
 }
 
 impl Compaction {
-    pub(crate) fn new(history: &mut History, target: u64) -> Self {
+    pub(crate) fn new(history: &mut History, target: u64, sizes: &Sizes) -> Self {
         assert!(target >= history.compacted_before, "invariant: a revision is compacted once");
-        history.seal();
+        history.seal(sizes);
         history.freeze();
-        Self { history: history.share(), target }
+        Self { history: history.share(), target, changes_max: sizes.compaction_changes }
     }
 
     pub(crate) fn run(&self) -> Checked<Compacted> {
@@ -73,7 +74,7 @@ impl Compaction {
                 {
                     replaced.push((previous, change.key.len()));
                 }
-                if replaced.len() == CHANGES_MAX {
+                if replaced.len() == self.changes_max {
                     compacted.mark_all(history, &mut replaced)?;
                 }
             }
@@ -82,11 +83,11 @@ impl Compaction {
         Ok(compacted)
     }
 
-    /// The revision up to which this job compacts: the requested one, or an earlier one after about `CHANGES_MAX` changes.
+    /// The revision up to which this job compacts: the requested one, or an earlier one after about `changes_max` changes.
     fn end(&self) -> Checked<u64> {
         let (first, index) =
             self.history.locate(ChangeId::first_of(self.history.compacted_before))?;
-        let mut index = index + CHANGES_MAX;
+        let mut index = index + self.changes_max;
         for part in &self.history.sealed[first..] {
             let records = part.segment.records();
             if index < records.len() {

@@ -19,9 +19,7 @@ pub(crate) use self::segment::{Records, SLOT_BYTES, Segment, cost};
 use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
 use crate::damage::insist;
-
-/// Small segments in memory are concatenated until they reach this size.
-const PIECE_BYTES: usize = if cfg!(test) { 512 } else { 128 << 10 };
+use crate::sizes::Sizes;
 
 /// The records of a segment that compactions have removed (dead records). They take space until the segment is rewritten.
 #[derive(Clone, Default)]
@@ -137,13 +135,13 @@ impl History {
 
     /// Appends a put or a deletion to the history, and returns the bytes that its record takes in memory.
     #[inline]
-    pub(crate) fn push(&mut self, change: &Change<'_>) -> u64 {
+    pub(crate) fn push(&mut self, change: &Change<'_>, sizes: &Sizes) -> u64 {
         let id = change.id;
         assert!(self.last() < Some(id), "invariant: {id:?} is after {:?}", self.last());
         assert!(id.revision >= self.compacted_before, "invariant: {id:?} is after the compaction");
         let is_far = id.revision - self.pending.slots.first.revision > SPAN_MAX;
-        if is_far || self.pending.data.len() >= PIECE_BYTES {
-            self.seal();
+        if is_far || self.pending.data.len() >= sizes.memory_segment_bytes {
+            self.seal(sizes);
         }
         let bytes = self.pending.push(change);
         self.kept += 1;
@@ -153,14 +151,15 @@ impl History {
     }
 
     /// Moves the buffered records into a new segment in memory, joined with the newest segments that are not much larger.
-    pub(crate) fn seal(&mut self) {
+    pub(crate) fn seal(&mut self, sizes: &Sizes) {
         if self.pending.data.is_empty() {
             return;
         }
+        let full_bytes = sizes.memory_segment_bytes;
         let mut bytes = self.pending.data.len();
         let mut first = self.young.len();
         while let Some(part) = first.checked_sub(1).map(|before| &self.young[before])
-            && bytes < PIECE_BYTES
+            && bytes < full_bytes
             && part.segment.blob.len() <= 2 * bytes + 256
             && self.pending.slots.last.revision - part.first.revision <= SPAN_MAX
         {
@@ -169,7 +168,7 @@ impl History {
         }
         let last = self.pending.slots.last;
         let body = if first == self.young.len() && 2 * bytes > self.pending.data.capacity() {
-            self.pending.take(PIECE_BYTES + PIECE_BYTES / 8)
+            self.pending.take(full_bytes + full_bytes / 8)
         } else {
             let joined = self.young[first..].iter().map(|part| part.segment.records());
             insist(segment::join(&joined.chain([self.pending.records()]).collect::<Vec<_>>()))
@@ -179,9 +178,9 @@ impl History {
         self.young.truncate(first);
         self.young.push(Part::new(segment));
         self.pending.data.clear();
-        self.pending.data.shrink_to(2 * PIECE_BYTES);
+        self.pending.data.shrink_to(2 * full_bytes);
         self.pending.slots.slots.clear();
-        if bytes >= PIECE_BYTES {
+        if bytes >= full_bytes {
             self.freeze();
         }
     }

@@ -5,9 +5,7 @@ use std::ops::Range;
 use super::Part;
 use super::segment::{SPAN_MAX, Slots};
 use crate::blob::Checked;
-
-/// Size limit of a history file that is made from several segments.
-const SEGMENT_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 64 << 20 };
+use crate::sizes::Sizes;
 
 pub(crate) struct Rewrite {
     pub(crate) inputs: Vec<Part>,
@@ -26,11 +24,11 @@ impl Rewrite {
     }
 
     /// How many leading segments of `parts` fit into one history file. At least one, unless `parts` is empty.
-    pub(crate) fn fitting(parts: &[Part]) -> usize {
+    pub(crate) fn fitting(parts: &[Part], sizes: &Sizes) -> usize {
         let mut bytes = 0;
         let fit = parts.iter().take_while(|part| {
             bytes += part.live_bytes();
-            bytes <= SEGMENT_BYTES
+            bytes <= sizes.file_segment_bytes
                 && part.segment.last.revision - parts[0].first.revision <= SPAN_MAX
         });
         fit.count().max(1).min(parts.len())
@@ -68,11 +66,12 @@ impl Rewrite {
 /// segment's size, which bounds write amplification.
 pub(crate) fn worth_rewriting(
     parts: &[Part],
+    sizes: &Sizes,
     is_sparse: impl Fn(&Part) -> bool,
 ) -> Option<Range<usize>> {
-    let is_small = |part: &Part| part.live_bytes() <= SEGMENT_BYTES / 8;
+    let is_small = |part: &Part| part.live_bytes() <= sizes.file_segment_bytes / 8;
     for first in 0..parts.len() {
-        let rest = &parts[first..first + Rewrite::fitting(&parts[first..])];
+        let rest = &parts[first..first + Rewrite::fitting(&parts[first..], sizes)];
         let count = rest.iter().take_while(|part| is_sparse(part) || is_small(part)).count();
         let mut sum = 0;
         let mut largest = 0;

@@ -10,15 +10,12 @@ use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::insist;
 use crate::run::{Entry, Merge, Run};
+use crate::sizes::Sizes;
 
-/// The write buffer becomes a run at this many entries, or at `PENDING_BYTES_MAX`. It is small because it uses insertion sort.
-const PENDING_MAX: usize = if cfg!(test) { 16 } else { 256 };
+/// The write buffer becomes a run at this size, even with fewer than [`Sizes::buffer_entries`] entries.
 const PENDING_BYTES_MAX: usize = 1 << 20;
-/// Runs up to this total size are merged in one step. Larger merges proceed incrementally.
-const AT_ONCE_BYTES: u64 = if cfg!(test) { 2 << 10 } else { 128 << 10 };
-/// Bytes that each incremental merge of index runs reads per byte added to the index. A step reads at least `STEP_BYTES_MIN`.
+/// Bytes that each incremental merge of index runs reads per byte added to the index.
 const PACE: usize = 4;
-const STEP_BYTES_MIN: usize = if cfg!(test) { 64 } else { 1024 };
 /// Minimum number of sorted runs of the index that are merged into one.
 const FAN_IN: usize = 4;
 
@@ -58,9 +55,9 @@ impl Merges {
 }
 
 impl Index {
-    /// Adds an entry to the write buffer, at the position from [`Index::find`]. Returns true if the buffer is full.
+    /// Adds an entry to the write buffer, at the position from [`Index::find`].
     #[inline]
-    pub(crate) fn insert(&mut self, position: usize, entry: &Entry<'_>) -> bool {
+    pub(crate) fn insert(&mut self, position: usize, entry: &Entry<'_>) {
         debug_assert_eq!(
             position,
             self.position_of(entry.key, ChangeId::MAX),
@@ -71,16 +68,20 @@ impl Index {
         entry.encode(&mut self.cells);
         let live = self.live.checked_add_signed(entry.weight());
         self.live = live.expect("invariant: a key is deleted only while it is live");
-        self.slots.len() >= PENDING_MAX || self.cells.len() >= PENDING_BYTES_MAX
+    }
+
+    #[inline]
+    pub(crate) fn is_buffer_full(&self, sizes: &Sizes) -> bool {
+        self.slots.len() >= sizes.buffer_entries || self.cells.len() >= PENDING_BYTES_MAX
     }
 
     /// Turns the index's write buffer into a sorted run, and advances the unfinished merges of runs. Of a key's changes before
     /// the revision `folded`, a merge keeps at most the newest.
-    pub(crate) fn seal(&mut self, merges: &mut Merges, folded: u64) {
+    pub(crate) fn seal(&mut self, merges: &mut Merges, folded: u64, sizes: &Sizes) {
         if self.slots.is_empty() {
             return;
         }
-        let budget = (self.cells.len() * PACE).max(STEP_BYTES_MIN);
+        let budget = (self.cells.len() * PACE).max(sizes.merge_step_bytes);
         merges.merges.retain_mut(|(merge, out)| {
             let is_complete = insist(merge.step(budget, out));
             if is_complete {
@@ -92,10 +93,10 @@ impl Index {
         let busy = busy.or(merges.frozen.as_ref()).and_then(|last| self.position(last));
         let free = busy.map_or(0, |last| last + 1).max(self.files());
         let pending = (self.cells.len() + 4 * self.slots.len() + 128) as u64;
-        let sizes = self.runs[free..].iter().map(|run| run.blob.size());
-        let first = self.runs.len() - tier(sizes.chain([pending])).saturating_sub(1);
+        let run_bytes = self.runs[free..].iter().map(|run| run.blob.size());
+        let first = self.runs.len() - tier(run_bytes.chain([pending])).saturating_sub(1);
         let bytes: u64 = self.runs[first..].iter().map(|run| run.blob.size()).sum();
-        let now = if bytes <= AT_ONCE_BYTES { first } else { self.runs.len() };
+        let now = if bytes <= sizes.merge_at_once_bytes { first } else { self.runs.len() };
         let run = in_memory(insist(Merge::at_once(&self.runs[now..], self.pending(), folded)));
         self.runs.truncate(now);
         if !run.is_empty() {

@@ -38,7 +38,7 @@ pub(crate) struct Footer {
     pub(crate) folded: u64,
     pub(crate) root: u64,
     /// The number of B-tree levels above the leaves.
-    height: u64,
+    pub(crate) height: u64,
     /// The offset at which the last B-tree node ends.
     end: u64,
     filter_bytes: u64,

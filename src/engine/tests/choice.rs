@@ -9,6 +9,7 @@ use self::Given::{
     CheckpointDue, CompactUntil, CompactionIsNext, Defragmenting, FoundIdle, MergesAllowed,
     MergingKeys, Runs,
 };
+use super::small_engine;
 use crate::choice::NextJob::{self, Checkpoint, CommitDefragmentation, Idle, Wait};
 use crate::choice::choose;
 use crate::output::Role;
@@ -64,7 +65,7 @@ fn check(data: &Reader, table: &[(&[Given], NextJob)]) {
 /// An engine with a run and a segment on the disk for each of `files`, which has a put of each of its letters.
 fn engine_with(files: &[&str], compacted: Option<u64>) -> Engine {
     let disk = MemoryDisk::new(512);
-    let mut engine = Engine::new();
+    let mut engine = small_engine();
     let mut revision = 0;
     for keys in files {
         for key in keys.as_bytes().chunks(1) {

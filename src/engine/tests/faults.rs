@@ -7,6 +7,7 @@ use futures_lite::future::{block_on, poll_once};
 use urd_wal::disk::memory::{MemoryDisk, Survival};
 
 use super::model::{Model, transfer};
+use super::{open_small, small_engine};
 use crate::blob::Sealer;
 use crate::{Engine, Export, Failure, Import, Kind, Wanted};
 
@@ -14,7 +15,7 @@ const KEYS: usize = 30;
 
 /// Changes data and runs jobs until the power is cut. Returns the data of the last durable checkpoint and of the one under way.
 fn until_crash(disk: &MemoryDisk, rounds: usize) -> ([Model; 2], Vec<Kind>) {
-    let mut engine = Engine::new();
+    let mut engine = small_engine();
     let mut model = Model::default();
     let mut random = Rng::with_seed(7);
     let mut durable = Model::default();
@@ -66,14 +67,14 @@ fn a_power_cut_at_any_step_leaves_a_checkpoint() {
         }
         // A start after a kill deletes files, and the power is cut after that.
         let killed = disk.after_kill(step);
-        block_on(crate::open(&killed)).unwrap();
+        open_small(&killed).unwrap();
         for after in [disk.after_crash(survival, step), killed.after_crash(Survival::Pieces, step)]
         {
-            let engine = block_on(crate::open(&after)).unwrap();
+            let engine = open_small(&after).unwrap();
             assert!(has_either(&engine, &models), "step {step}");
-            let sizes = engine.statistics();
+            let statistics = engine.statistics();
             assert!(
-                after.names().len() as u64 == sizes.files + 1 || sizes.checkpoint == 0,
+                after.names().len() as u64 == statistics.files + 1 || statistics.checkpoint == 0,
                 "{step}"
             );
         }
@@ -85,7 +86,7 @@ fn a_power_cut_in_a_transfer_leaves_the_old_data_or_the_new() {
     let source = MemoryDisk::new(512);
     let target = MemoryDisk::new(512);
     let models = [until_crash(&source, 3).0[0].clone(), until_crash(&target, 1).0[0].clone()];
-    let snapshot = block_on(crate::open(&source)).unwrap().snapshot();
+    let snapshot = open_small(&source).unwrap().snapshot();
     for step in 0.. {
         let disk = target.copy();
         let mut export = Export::new(&snapshot);
@@ -97,7 +98,7 @@ fn a_power_cut_in_a_transfer_leaves_the_old_data_or_the_new() {
             }
             import.finish().await.unwrap().install().await.unwrap();
         }));
-        let engine = block_on(crate::open(&disk.after_crash(Survival::Sectors, step))).unwrap();
+        let engine = open_small(&disk.after_crash(Survival::Sectors, step)).unwrap();
         assert!(has_either(&engine, &models[..if installed.is_some() { 1 } else { 2 }]), "{step}");
         if installed.is_some() {
             return;
@@ -109,7 +110,7 @@ fn a_power_cut_in_a_transfer_leaves_the_old_data_or_the_new() {
 fn a_full_disk_loses_nothing() {
     let disk = MemoryDisk::new(512);
     let random = &mut Rng::with_seed(3);
-    let mut engine = Engine::new();
+    let mut engine = small_engine();
     let mut model = Model::default();
     let mut refused = 0;
     for round in 0..60 {
@@ -127,14 +128,14 @@ fn a_full_disk_loses_nothing() {
         model.compare(&engine, random, KEYS);
     }
     assert!(refused > 5);
-    model.compare(&block_on(crate::open(&disk)).unwrap(), random, KEYS);
+    model.compare(&open_small(&disk).unwrap(), random, KEYS);
 }
 
 #[test]
 fn a_checkpoint_that_meets_a_full_disk_leaves_no_files() {
     let disk = MemoryDisk::new(512);
     let random = &mut Rng::with_seed(3);
-    let mut engine = block_on(crate::open(&disk)).unwrap();
+    let mut engine = open_small(&disk).unwrap();
     let mut model = Model::default();
     for _ in 0..50 {
         model.change(&mut engine, random, KEYS);
@@ -152,7 +153,7 @@ fn a_checkpoint_that_meets_a_full_disk_leaves_no_files() {
             }
         }
     }
-    model.compare(&block_on(crate::open(&disk)).unwrap(), random, KEYS);
+    model.compare(&open_small(&disk).unwrap(), random, KEYS);
 }
 
 #[test]
@@ -167,7 +168,7 @@ fn a_flipped_bit_is_found_and_never_copied() {
         let bytes = disk.bytes(name);
         let body = u64::from_le_bytes(bytes[bytes.len() - 16..][..8].try_into().unwrap());
         damaged.corrupt(name, random.usize(..body as usize), 1 << random.u8(..8));
-        let Ok(mut engine) = block_on(crate::open(&damaged)) else { continue };
+        let Ok(mut engine) = open_small(&damaged) else { continue };
         assert!(engine.check().unwrap_err().file == *name);
         let mut export = Export::new(&engine.snapshot());
         assert!(std::iter::from_fn(|| export.next_chunk().transpose()).any(|chunk| chunk.is_err()));
@@ -184,7 +185,7 @@ fn a_flipped_bit_is_found_and_never_copied() {
 fn a_value_that_was_read_before_is_verified_again() {
     let directory = tempfile::tempdir().unwrap();
     let disk = urd_wal::disk::plain::PlainDisk::open(directory.path()).unwrap();
-    let mut engine = Engine::new();
+    let mut engine = small_engine();
     let id = crate::ChangeId::first_of(2);
     engine.put(engine.place(b"key").0, id, b"key", b"", b"a value");
     block_on(engine.settle(&disk, Wanted { checkpoint: true, ..Wanted::default() })).unwrap();
@@ -216,7 +217,7 @@ fn data_that_pass_the_check_can_be_read_and_merged() {
         let mut file = Sealer::default().finish(body);
         file.splice(file.len() - 16.., trailer.iter().copied());
         forged.put(name, file);
-        let Ok(mut engine) = block_on(crate::open(&forged)) else { continue };
+        let Ok(mut engine) = open_small(&forged) else { continue };
         if engine.check().is_ok() {
             engine.set_defragmenting(true);
             let wanted =

@@ -4,3 +4,16 @@ mod choice;
 mod faults;
 mod model;
 mod shapes;
+
+use futures_lite::future::block_on;
+use urd_wal::disk::Disk;
+
+use crate::{Engine, Failure, Sizes};
+
+fn small_engine() -> Engine {
+    Engine::new().with_sizes(Sizes::SMALL)
+}
+
+fn open_small(disk: &impl Disk) -> Result<Engine, Failure> {
+    Ok(block_on(crate::open(disk))?.with_sizes(Sizes::SMALL))
+}

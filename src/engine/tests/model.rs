@@ -8,7 +8,8 @@ use urd_wal::disk::Disk;
 use urd_wal::disk::memory::MemoryDisk;
 
 use crate::{
-    ChangeId, Count, Engine, Export, Import, Job, Reader, Replaced, Residence, Snapshot, Wanted,
+    ChangeId, Count, Engine, Export, Import, Job, Reader, Replaced, Residence, Sizes, Snapshot,
+    Wanted,
 };
 
 /// `None` for a deletion.
@@ -165,6 +166,7 @@ impl Model {
     }
 }
 
+/// Copies `snapshot` to `disk`, and opens it there with the same sizes.
 pub(super) fn transfer(snapshot: &Snapshot, disk: &MemoryDisk) -> Engine {
     block_on(async {
         let mut export = Export::new(snapshot).in_chunks_of(8192);
@@ -172,7 +174,7 @@ pub(super) fn transfer(snapshot: &Snapshot, disk: &MemoryDisk) -> Engine {
         while let Some(chunk) = export.next_chunk().unwrap() {
             import = import.write(&chunk).await.unwrap();
         }
-        import.finish().await.unwrap().install().await.unwrap()
+        import.finish().await.unwrap().install().await.unwrap().with_sizes(snapshot.sizes)
     })
 }
 
@@ -187,12 +189,14 @@ fn finish_all(engine: &mut Engine, jobs: &mut Vec<Job>, disk: &impl Disk) {
     }
 }
 
-fn run(seed: u64) {
+/// The first engine has the first of `sizes`. Each restart goes on to the next, and so reads what other sizes have written.
+fn run(seed: u64, sizes: &[Sizes]) {
+    let mut sizes = sizes.iter().copied().cycle();
     let mut random = Rng::with_seed(seed);
     let disk = MemoryDisk::new(512);
     let random = &mut random;
     let keys = [3, 40, 600][seed as usize % 3];
-    let mut engine = Engine::new();
+    let mut engine = Engine::new().with_sizes(sizes.next().unwrap());
     let mut model = Model::default();
     let mut jobs = Vec::new();
     let mut held = (engine.publish(), model.clone());
@@ -228,6 +232,7 @@ fn run(seed: u64) {
                     finish(&mut engine, job, &disk);
                     block_on(crate::open(&disk)).unwrap()
                 };
+                engine.set_sizes(sizes.next().unwrap());
             }
             133 if random.u8(..4) == 0 => {
                 engine.clear_keys();
@@ -253,12 +258,12 @@ fn check_defragmentation(engine: &mut Engine, model: &Model, disk: &MemoryDisk) 
     engine.set_defragmenting(true);
     let wanted = Wanted { checkpoint: false, compacted: model.compacted, merges: true };
     block_on(engine.settle(disk, wanted)).unwrap();
-    let sizes = engine.statistics();
+    let statistics = engine.statistics();
     assert!(!engine.is_defragmenting() && engine.compacted() == model.compacted);
-    assert_eq!((sizes.obsolete_bytes, disk.names().len() as u64), (0, sizes.files + 1));
+    assert_eq!((statistics.obsolete_bytes, disk.names().len() as u64), (0, statistics.files + 1));
     assert!(
-        sizes.bytes <= engine.publish().stored_bytes() * 11 / 10 + 4096 * sizes.files,
-        "{sizes:?}"
+        statistics.bytes <= engine.publish().stored_bytes() * 11 / 10 + 4096 * statistics.files,
+        "{statistics:?}"
     );
     // A start computes the size of the records from the segments. It must find what the writes and compactions have counted.
     let view = engine.publish();
@@ -271,6 +276,22 @@ fn the_engine_agrees_with_a_map() {
     let seeds = std::env::var("URD_SEEDS").map_or(12, |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {
         println!("seed {seed}");
-        run(seed);
+        run(seed, &[Sizes::SMALL]);
     }
+}
+
+#[test]
+fn the_data_do_not_depend_on_the_sizes() {
+    let smallest = Sizes {
+        buffer_entries: 1,
+        merge_at_once_bytes: 0,
+        merge_step_bytes: 0,
+        memory_segment_bytes: 1,
+        file_segment_bytes: 1,
+        compaction_changes: 1,
+        write_bytes: 4096,
+        steps_per_cancel_check: 1,
+    };
+    run(1, &[smallest, Sizes::PRODUCTION, Sizes::SMALL]);
+    run(2, &[Sizes::PRODUCTION, smallest]);
 }

@@ -3,7 +3,8 @@
 use futures_lite::future::block_on;
 use urd_wal::disk::memory::MemoryDisk;
 
-use crate::{ChangeId, Count, Engine, Residence, Wanted};
+use super::{open_small, small_engine};
+use crate::{ChangeId, Count, Engine, Residence, Sizes, Wanted};
 
 fn key(number: u64) -> Vec<u8> {
     format!("/registry/pods/{number:08}").into()
@@ -29,7 +30,7 @@ fn defragment(engine: &mut Engine) {
 
 #[test]
 fn deleted_keys_are_skipped_and_counted_in_a_deep_tree() {
-    let mut engine = Engine::new();
+    let mut engine = small_engine();
     let mut revision = 0;
     let keys = 12_000;
     for number in 0..keys {
@@ -60,7 +61,7 @@ fn deleted_keys_are_skipped_and_counted_in_a_deep_tree() {
 
 #[test]
 fn a_count_at_an_old_revision_does_not_read_updates() {
-    let mut engine = Engine::new();
+    let mut engine = small_engine();
     let mut revision = 0;
     let keys = 4000;
     for number in 0..3 * keys {
@@ -74,7 +75,7 @@ fn a_count_at_an_old_revision_does_not_read_updates() {
 
 #[test]
 fn keys_may_be_longer_than_a_node_and_have_many_versions() {
-    let mut engine = Engine::new();
+    let mut engine = small_engine();
     let mut revision = 0;
     let long = |number: u8| [vec![b'x'; 70_000], vec![number]].concat();
     for number in 0..40 {
@@ -95,9 +96,28 @@ fn keys_may_be_longer_than_a_node_and_have_many_versions() {
 }
 
 #[test]
+fn a_hundred_keys_with_a_long_common_prefix_make_three_levels_of_branches() {
+    let mut engine = small_engine();
+    let mut revision = 0;
+    let long = |number| [vec![b'x'; 1000], key(number)].concat();
+    for number in 0..100 {
+        write(&mut engine, &mut revision, &long(number), Some(b""));
+    }
+    defragment(&mut engine);
+    assert_eq!(engine.keys.runs[0].footer.height, 3);
+    assert_eq!(engine.count(&long(7), Some(&long(93))), 86);
+}
+
+#[test]
+#[should_panic(expected = "invariant: a write has whole pages")]
+fn sizes_out_of_bounds_are_refused() {
+    Engine::new().set_sizes(Sizes { write_bytes: 5000, ..Sizes::SMALL });
+}
+
+#[test]
 fn an_earlier_look_up_does_not_bring_back_a_key_whose_deletion_is_gone() {
     for is_adopted_first in [true, false] {
-        let mut engine = Engine::new();
+        let mut engine = small_engine();
         let mut revision = 0;
         write(&mut engine, &mut revision, b"a", Some(b"1"));
         let mut found = Some(engine.publish().look_up([&b"a"[..]].into_iter(), Residence::Disk));
@@ -119,7 +139,7 @@ fn an_earlier_look_up_does_not_bring_back_a_key_whose_deletion_is_gone() {
 #[test]
 fn a_checkpoint_whose_keys_are_all_gone_opens_again_and_again() {
     let disk = MemoryDisk::new(512);
-    let mut engine = Engine::new();
+    let mut engine = small_engine();
     let mut revision = 0;
     for (key, value) in [(b"a", Some(&b"1"[..])), (b"a", None)] {
         write(&mut engine, &mut revision, key, value);
@@ -131,10 +151,10 @@ fn a_checkpoint_whose_keys_are_all_gone_opens_again_and_again() {
     let has_keys = || disk.names().iter().any(|name| name.contains(".keys"));
     assert!(has_keys(), "the run without entries is written");
     for _ in 0..2 {
-        engine = block_on(crate::open(&disk)).unwrap();
+        engine = open_small(&disk).unwrap();
     }
     block_on(engine.settle(&disk, Wanted { checkpoint: true, ..Wanted::default() })).unwrap();
-    assert!(!has_keys() && block_on(crate::open(&disk)).unwrap().live_keys() == 0);
+    assert!(!has_keys() && open_small(&disk).unwrap().live_keys() == 0);
 }
 
 #[test]
@@ -143,7 +163,7 @@ fn leaves_that_are_not_cached_give_the_same_entries() {
     let directory = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap());
     let directory = directory.unwrap();
     let disk = urd_wal::disk::plain::PlainDisk::open(directory.path()).unwrap();
-    let mut engine = Engine::new();
+    let mut engine = small_engine();
     let mut revision = 0;
     // Some leaves are longer than a read.
     let key = |number| [key(number), vec![0; if number % 999 == 0 { 9000 } else { 0 }]].concat();
@@ -153,7 +173,7 @@ fn leaves_that_are_not_cached_give_the_same_entries() {
     block_on(engine.settle(&disk, Wanted { checkpoint: true, ..Wanted::default() })).unwrap();
     drop(engine);
     for first in [0, 1, 998] {
-        let mut engine = block_on(crate::open(&disk)).unwrap();
+        let mut engine = open_small(&disk).unwrap();
         for file in std::fs::read_dir(directory.path()).unwrap() {
             let file = std::fs::File::open(file.unwrap().path()).unwrap();
             rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
