@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicI64, AtomicU64};
 use memmap2::Advice;
 
 use crate::damage::Damage;
-use crate::map::{Map, Read};
-use crate::numbers::Input;
+use crate::map::{DirectRead, MappedFile};
+use crate::numbers::ByteReader;
 
 pub(crate) const PAGE_BYTES: usize = 4096;
 const MAGIC: [u8; 4] = *b"urdf";
@@ -42,12 +42,12 @@ pub(crate) struct FileId {
     pub(crate) fingerprint: u32,
 }
 
-pub(crate) enum Storage {
+pub(crate) enum BlobStorage {
     Heap(Vec<u8>),
-    Mapped(Map),
+    Mapped(MappedFile),
 }
 
-impl Storage {
+impl BlobStorage {
     #[inline]
     pub(crate) fn bytes(&self) -> &[u8] {
         match self {
@@ -58,7 +58,7 @@ impl Storage {
 }
 
 pub(crate) struct Blob {
-    storage: Storage,
+    storage: BlobStorage,
     body_bytes: usize,
     file: Option<Box<Origin>>,
 }
@@ -76,11 +76,11 @@ struct Origin {
 impl Blob {
     /// A blob that exists only in the heap, without checksums.
     pub(crate) fn in_memory(body: Vec<u8>) -> Self {
-        Self { body_bytes: body.len(), storage: Storage::Heap(body), file: None }
+        Self { body_bytes: body.len(), storage: BlobStorage::Heap(body), file: None }
     }
 
     /// Reads the trailer of a file. No page is verified yet.
-    pub(crate) fn of_file(name: String, number: u64, storage: Storage) -> Checked<Self> {
+    pub(crate) fn of_file(name: String, number: u64, storage: BlobStorage) -> Checked<Self> {
         let mut blob = Self { storage, body_bytes: 0, file: None };
         let bytes = blob.all().len();
         let fits = |(body, _): &(usize, u32)| *body < bytes && file_bytes(*body) == bytes;
@@ -187,10 +187,10 @@ impl Blob {
     }
 
     /// Reads the last `bytes` bytes of the blob's data, which end before the file's page checksums and trailer.
-    pub(crate) fn footer(&self, bytes: usize) -> Checked<Input<'_>> {
+    pub(crate) fn footer(&self, bytes: usize) -> Checked<ByteReader<'_>> {
         let begin = self.len().checked_sub(bytes);
         let begin = begin.ok_or_else(|| self.damage(0, "the file is too short"))?;
-        self.get(begin..self.len()).map(Input)
+        self.get(begin..self.len()).map(ByteReader)
     }
 
     #[inline(never)]
@@ -210,8 +210,8 @@ impl Blob {
 
     /// The file and the page-aligned range with which to read `range` by `O_DIRECT`. `None` if the last of these pages is in the
     /// page cache, or if direct I/O is not available.
-    pub(crate) fn read_if_missing(&self, range: &Range<usize>) -> Option<Read<'_>> {
-        let Storage::Mapped(map) = &self.storage else { return None };
+    pub(crate) fn read_if_missing(&self, range: &Range<usize>) -> Option<DirectRead<'_>> {
+        let BlobStorage::Mapped(map) = &self.storage else { return None };
         let Range { start, end } = pages(&(range.start..range.end.min(self.body_bytes)));
         if start >= end || map.is_cached((end - 1) * PAGE_BYTES) {
             return None;
@@ -221,7 +221,7 @@ impl Blob {
 
     /// Asks the kernel to prefetch `range` of a mapped file into the page cache, without waiting for it.
     pub(crate) fn request(&self, range: Range<usize>) {
-        if let Storage::Mapped(map) = &self.storage {
+        if let BlobStorage::Mapped(map) = &self.storage {
             // Request 128 KiB at a time: the kernel limits how much it reads for one `madvise`.
             let step = 128 << 10;
             for begin in range.clone().step_by(step) {
@@ -241,9 +241,9 @@ impl Blob {
         }
     }
 
-    pub(crate) fn expect_scattered_reads(&self, is_so: bool) {
-        if let Storage::Mapped(map) = &self.storage {
-            map.advise(if is_so { Advice::Random } else { Advice::Normal }, 0..usize::MAX);
+    pub(crate) fn expect_scattered_reads(&self, enabled: bool) {
+        if let BlobStorage::Mapped(map) = &self.storage {
+            map.advise(if enabled { Advice::Random } else { Advice::Normal }, 0..usize::MAX);
         }
     }
 }
@@ -255,7 +255,7 @@ fn pages(range: &Range<usize>) -> Range<usize> {
 
 /// Parses the trailer in `last`, the end of a file: the data's length and the checksum of the page checksums. `None` if invalid.
 fn trailer(last: &[u8]) -> Option<(usize, u32)> {
-    let mut input = Input(last.last_chunk::<TRAILER_BYTES>()?);
+    let mut input = ByteReader(last.last_chunk::<TRAILER_BYTES>()?);
     let body_bytes = usize::try_from(input.u64()?).ok()?;
     let fingerprint = input.u32()?;
     if input.0 != MAGIC {

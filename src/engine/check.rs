@@ -8,7 +8,7 @@ use std::hash::{Hash, Hasher};
 use crate::blob::{Blob, Checked, PAGE_BYTES};
 use crate::change::ChangeId;
 use crate::damage::Damage;
-use crate::history::{Change, Part, SLOT_BYTES, cost};
+use crate::history::{Change, HistoryPart, SLOT_BYTES, cost};
 use crate::index::Index;
 use crate::reader::{RECORD_BYTES, Reader, merged};
 use crate::run::Entry;
@@ -73,20 +73,20 @@ impl Reader {
         }
         let compacted_before = self.history.compacted_before;
         let mut sum = 0_u64;
-        let mut folded_key = None;
+        let mut compacted_key = None;
         chains(&self.keys, |entry, _, older| {
             let previous = older.filter(|older| older.is_live).map(|older| older.id);
             if entry.id.revision >= compacted_before {
                 sum = sum.wrapping_add(hash(&entry, previous));
-            } else if folded_key != Some(entry.key) {
-                folded_key = Some(entry.key);
+            } else if compacted_key != Some(entry.key) {
+                compacted_key = Some(entry.key);
                 if entry.is_live {
                     sum = sum.wrapping_add(hash(&entry, None));
                 }
             }
             older.is_none_or(|older| older.id < entry.id)
         })?;
-        if self.keys.runs.iter().any(|run| run.footer.folded > compacted_before) {
+        if self.keys.runs.iter().any(|run| run.footer.compacted_before > compacted_before) {
             return Err(mismatch("a run lacks changes that are not compacted"));
         }
         let mut kept_bytes = 0;
@@ -123,7 +123,7 @@ fn chains<'a>(
 /// Checks a history segment. For each change that is not compacted, adds its size to `kept_bytes` and subtracts its hash from
 /// `sum`, the total of the index entries' hashes.
 fn check_part(
-    part: &Part,
+    part: &HistoryPart,
     compacted_before: u64,
     sum: &mut u64,
     kept_bytes: &mut u64,

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use crate::history::worth_rewriting;
 use crate::index::tier;
 use crate::job::Kind;
-use crate::output::Role;
-use crate::plan::{Defragmentation, Plan};
+use crate::output::FileRole;
+use crate::plan::{Defragmentation, JobPlan};
 use crate::reader::Reader;
 use crate::run::{Run, total_bytes, total_entries};
 
@@ -31,7 +31,7 @@ pub(crate) enum NextJob {
     Checkpoint,
     /// Merge the runs at these positions of the index of `role`.
     Merge {
-        role: Role,
+        role: FileRole,
         runs: Range<usize>,
     },
     /// Rewrite the history segments at these positions.
@@ -47,7 +47,7 @@ pub(crate) enum NextJob {
 }
 
 /// The job to begin now. Checkpoints and compactions go before merges, and merges before rewrites.
-pub(crate) fn choose(plan: &Plan, data: &Reader, allowed: Wanted) -> NextJob {
+pub(crate) fn choose(plan: &JobPlan, data: &Reader, allowed: Wanted) -> NextJob {
     let compaction = allowed.compacted.filter(|until| *until >= data.history.compacted_before);
     if let Some(next) = checkpoint_or_compaction(plan, allowed.checkpoint, compaction) {
         return next;
@@ -56,8 +56,8 @@ pub(crate) fn choose(plan: &Plan, data: &Reader, allowed: Wanted) -> NextJob {
         return NextJob::Wait;
     }
     // Postpone rewrites and merges that free space until the compaction is complete, when they free more.
-    let is_compacted = compaction.is_none() && !plan.runs(Kind::Compaction);
-    for role in [Role::Keys, Role::Tables] {
+    let is_compacted = compaction.is_none() && !plan.is_running(Kind::Compaction);
+    for role in [FileRole::Keys, FileRole::Tables] {
         if let Some(runs) = runs_to_merge(plan, data, role, is_compacted) {
             return NextJob::Merge { role, runs };
         }
@@ -78,15 +78,15 @@ pub(crate) fn choose(plan: &Plan, data: &Reader, allowed: Wanted) -> NextJob {
 
 /// Chooses between a checkpoint and a compaction up to the revision `compaction`. They alternate, so that neither starves.
 fn checkpoint_or_compaction(
-    plan: &Plan,
+    plan: &JobPlan,
     is_checkpoint_due: bool,
     compaction: Option<u64>,
 ) -> Option<NextJob> {
-    if plan.runs(Kind::Checkpoint) || plan.runs(Kind::Compaction) {
+    if plan.is_running(Kind::Checkpoint) || plan.is_running(Kind::Compaction) {
         return None;
     }
     if let Some(until) = compaction
-        && !plan.runs(Kind::Rewrite)
+        && !plan.is_running(Kind::Rewrite)
         && (plan.is_compaction_next || !is_checkpoint_due)
     {
         return Some(NextJob::Compaction { until });
@@ -103,9 +103,9 @@ fn checkpoint_or_compaction(
 
 /// The positions of the run files to merge in the index of `role`.
 fn runs_to_merge(
-    plan: &Plan,
+    plan: &JobPlan,
     data: &Reader,
-    role: Role,
+    role: FileRole,
     is_compacted: bool,
 ) -> Option<Range<usize>> {
     let (index, _) = data.index(role);
@@ -129,38 +129,41 @@ fn runs_to_merge(
 }
 
 /// The positions of an index's run files up to the last one that a defragmentation has to copy.
-fn runs_to_defragment(plan: &Plan, data: &Reader, role: Role) -> Option<Range<usize>> {
-    let (index, folded) = data.index(role);
+fn runs_to_defragment(plan: &JobPlan, data: &Reader, role: FileRole) -> Option<Range<usize>> {
+    let (index, compacted_before) = data.index(role);
     let files = &index.runs[..index.files()];
     let last = files.iter().rposition(|run| plan.is_defragmenting_file(&run.blob))?;
-    if can_shrink(&files[..=last], folded) { Some(0..last + 1) } else { None }
+    if can_shrink(&files[..=last], compacted_before) { Some(0..last + 1) } else { None }
 }
 
 /// The positions of an index's oldest run files that are worth merging. `None` if that frees less than about a third of them.
-fn runs_with_garbage(data: &Reader, role: Role) -> Option<Range<usize>> {
-    let (index, folded) = data.index(role);
+fn runs_with_garbage(data: &Reader, role: FileRole) -> Option<Range<usize>> {
+    let (index, compacted_before) = data.index(role);
     let files = &index.runs[..index.files()];
-    let old = &files[..files.partition_point(|run| run.footer.oldest < folded)];
-    let is_worth = if role == Role::Keys {
+    let old = &files[..files.partition_point(|run| run.footer.oldest < compacted_before)];
+    let is_worth = if role == FileRole::Keys {
         3 * total_entries(&index.runs).saturating_sub(data.history.kept) >= total_entries(old)
     } else {
         // For tables (leases, users, v2), measure garbage in bytes rather than entries: their records vary widely in size.
         2 * total_bytes(old) >= 3 * data.table_bytes + 4096
     };
-    if is_worth && can_shrink(old, folded) { Some(0..old.len()) } else { None }
+    if is_worth && can_shrink(old, compacted_before) { Some(0..old.len()) } else { None }
 }
 
-/// Whether a merge of `runs` can gain anything: there are several, or the only one is not compacted before `folded`.
-fn can_shrink(runs: &[Arc<Run>], folded: u64) -> bool {
+/// Whether a merge of `runs` can gain anything: there are several, or the only one has changes that were compacted since.
+fn can_shrink(runs: &[Arc<Run>], compacted_before: u64) -> bool {
     match runs {
-        [run] => run.footer.folded < folded && run.footer.folded <= run.footer.newest,
+        [run] => {
+            run.footer.compacted_before < compacted_before
+                && run.footer.compacted_before <= run.footer.newest
+        }
         _ => !runs.is_empty(),
     }
 }
 
 /// The positions of the history files to rewrite as one.
-fn segments_to_rewrite(plan: &Plan, data: &Reader) -> Option<Range<usize>> {
-    if plan.runs(Kind::Rewrite) {
+fn segments_to_rewrite(plan: &JobPlan, data: &Reader) -> Option<Range<usize>> {
+    if plan.is_running(Kind::Rewrite) {
         return None;
     }
     let files = &data.history.sealed[..data.history.files()];

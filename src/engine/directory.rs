@@ -9,11 +9,11 @@ use thiserror::Error;
 use urd_base::version::NEWER;
 use urd_wal::disk::{Disk, File, ReadDisk};
 
-use crate::blob::{Blob, Checked, PAGE_BYTES, Storage};
+use crate::blob::{Blob, BlobStorage, Checked, PAGE_BYTES};
 use crate::damage::{Damage, REMEDY};
 use crate::manifest::{self, FORMAT, Manifest};
-use crate::map::Map;
-use crate::output::{Output, Role};
+use crate::map::MappedFile;
+use crate::output::{FileRole, OutputFile};
 use crate::sizes::Sizes;
 
 /// The name of the manifest.
@@ -54,10 +54,10 @@ impl Failure {
 }
 
 /// Parses the name of a data file into its kind (history, keys or tables) and its number. `None` for any other file.
-pub(crate) fn parse(name: &str) -> Option<(Role, u64)> {
+pub(crate) fn parse(name: &str) -> Option<(FileRole, u64)> {
     let number =
         u64::from_str_radix(name.get(..16)?, 16).ok().filter(|number| *number < 1 << 63)?;
-    Role::ALL.into_iter().find(|role| role.file_name(number) == name).map(|role| (role, number))
+    FileRole::ALL.into_iter().find(|role| role.file_name(number) == name).map(|role| (role, number))
 }
 
 pub(crate) fn file_number(name: &str) -> Option<u64> {
@@ -120,10 +120,10 @@ pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loa
     Ok(Some((own, manifest, blobs)))
 }
 
-async fn storage<D: ReadDisk>(disk: &D, name: &str, bytes: u64) -> Result<Storage, Failure> {
+async fn storage<D: ReadDisk>(disk: &D, name: &str, bytes: u64) -> Result<BlobStorage, Failure> {
     let storage = match disk.file_path(name) {
-        Some(path) => disk.compute(move || Map::open(&path)).await.map(Storage::Mapped),
-        None => disk.map(name, 0..bytes).map(|map| Storage::Heap(map.as_ref().to_vec())),
+        Some(path) => disk.compute(move || MappedFile::open(&path)).await.map(BlobStorage::Mapped),
+        None => disk.map(name, 0..bytes).map(|map| BlobStorage::Heap(map.as_ref().to_vec())),
     };
     storage.map_err(Failure::of(disk, "map", name))
 }
@@ -164,10 +164,10 @@ fn absent<D: Disk>(disk: &D, name: &str, removal: io::Result<()>) -> Result<(), 
 /// Writes and syncs the file of `output`, but not its directory. Returns `output` and the opened file. An error removes the file.
 pub(crate) async fn write<D: Disk>(
     disk: &D,
-    output: Output,
+    output: OutputFile,
     sizes: &Sizes,
     is_canceled: &AtomicBool,
-) -> Result<(Output, Blob), Failure> {
+) -> Result<(OutputFile, Blob), Failure> {
     let name = output.role.file_name(output.number);
     let file = disk.open_cached(&name).await.map_err(Failure::of(disk, "create", &name))?;
     let written = fill(disk, &file, &name, output, sizes, is_canceled).await;
@@ -189,10 +189,10 @@ async fn fill<D: Disk>(
     disk: &D,
     file: &D::File,
     name: &str,
-    output: Output,
+    output: OutputFile,
     sizes: &Sizes,
     is_canceled: &AtomicBool,
-) -> Result<Output, Failure> {
+) -> Result<OutputFile, Failure> {
     let Sizes { write_bytes, steps_per_cancel_check, .. } = *sizes;
     let io = Failure::of(disk, "write", name);
     // Reserve the space first, so that a file that cannot fit fails before it takes the last free space from the log.
@@ -200,7 +200,7 @@ async fn fill<D: Disk>(
     if reserved > write_bytes as u64 {
         file.allocate(reserved).await.map_err(&io)?;
     }
-    let shared: Arc<Mutex<Checked<Output>>> = Arc::new(Mutex::new(Ok(output)));
+    let shared: Arc<Mutex<Checked<OutputFile>>> = Arc::new(Mutex::new(Ok(output)));
     let lock = || shared.lock().unwrap_or_else(PoisonError::into_inner);
     while lock().as_ref().is_ok_and(|output| output.file().is_none()) {
         if is_canceled.load(Relaxed) {

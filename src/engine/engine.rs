@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use crate::change::ChangeId;
 use crate::history::{Change, History};
-use crate::index::{ALL_FOLDED, Found, Index, Merges};
-use crate::plan::Plan;
+use crate::index::{ALL_COMPACTED, Found, Index, MemoryMerges};
+use crate::plan::JobPlan;
 use crate::reader::{RECORD_BYTES, Reader, Snapshot, Statistics};
 use crate::run::Entry;
 use crate::sizes::Sizes;
@@ -19,9 +19,9 @@ const ENTRY_BYTES: usize = 14;
 #[derive(Default)]
 pub struct Engine {
     pub(crate) data: Reader,
-    pub(crate) key_merges: Merges,
-    pub(crate) table_merges: Merges,
-    pub(crate) plan: Plan,
+    pub(crate) key_merges: MemoryMerges,
+    pub(crate) table_merges: MemoryMerges,
+    pub(crate) plan: JobPlan,
     published: Snapshot,
 }
 
@@ -89,7 +89,7 @@ impl Engine {
 
     /// Caches key look-ups that were done in advance on a snapshot. They are kept until the next `adopt` or [`Engine::publish`].
     pub fn adopt(&mut self, found: Found) {
-        self.data.keys.adopt(found, self.data.history.compacted_before);
+        self.data.keys.cache_look_ups(found, self.data.history.compacted_before);
     }
 
     /// Looks up `key`: returns where to insert its next change, and its current version if the key exists.
@@ -102,40 +102,40 @@ impl Engine {
         (InsertionPoint { position, previous, after }, entry)
     }
 
-    /// Adds a version of `key`. `place` comes from [`Engine::place`]. `id` must be after all existing changes and the compacted
+    /// Adds a version of `key`. `point` comes from [`Engine::place`]. `id` must be after all existing changes and the compacted
     /// revision. `head` is the version's metadata, which should be short because it is also copied into the index.
     #[inline]
     pub fn put(
         &mut self,
-        place: InsertionPoint,
+        point: InsertionPoint,
         id: ChangeId,
         key: &[u8],
         head: &[u8],
         value: &[u8],
     ) {
-        let previous = place.previous;
-        self.append(place, &Change { id, key, is_live: true, previous, head, value });
+        let previous = point.previous;
+        self.append(point, &Change { id, key, is_live: true, previous, head, value });
     }
 
-    /// Adds a deletion of `key`, which need not exist. `place` comes from [`Engine::place`].
-    pub fn delete(&mut self, place: InsertionPoint, id: ChangeId, key: &[u8]) {
-        let previous = place.previous;
-        self.append(place, &Change { id, key, is_live: false, previous, head: &[], value: &[] });
+    /// Adds a deletion of `key`, which need not exist. `point` comes from [`Engine::place`].
+    pub fn delete(&mut self, point: InsertionPoint, id: ChangeId, key: &[u8]) {
+        let previous = point.previous;
+        self.append(point, &Change { id, key, is_live: false, previous, head: &[], value: &[] });
     }
 
     #[inline]
-    fn append(&mut self, place: InsertionPoint, change: &Change<'_>) {
+    fn append(&mut self, point: InsertionPoint, change: &Change<'_>) {
         let Reader { keys, history, sizes, .. } = &mut self.data;
         assert_eq!(
-            place.after,
+            point.after,
             history.last(),
-            "invariant: a place is used before the next change"
+            "invariant: an insertion point is used before the next change"
         );
         let Change { id, key, is_live, previous, head, .. } = *change;
         let record_bytes = history.push(change, sizes);
         self.plan.unwritten_bytes += record_bytes + (key.len() + head.len() + ENTRY_BYTES) as u64;
         let entry = Entry { key, id, is_live, was_live: previous.is_some(), payload: head };
-        keys.insert(place.position, &entry);
+        keys.insert(point.position, &entry);
         if keys.is_buffer_full(sizes) {
             keys.seal(&mut self.key_merges, history.compacted_before, sizes);
         }
@@ -146,7 +146,7 @@ impl Engine {
         self.plan.abandon(&self.data);
         self.data.keys = Index::default();
         self.data.history = History::default();
-        self.key_merges = Merges::default();
+        self.key_merges = MemoryMerges::default();
         self.count_files();
     }
 
@@ -217,7 +217,7 @@ impl Engine {
         let entry = Entry { key, id: ChangeId::default(), is_live, was_live, payload };
         tables.insert(position, &entry);
         if tables.is_buffer_full(sizes) {
-            tables.seal(&mut self.table_merges, ALL_FOLDED, sizes);
+            tables.seal(&mut self.table_merges, ALL_COMPACTED, sizes);
         }
     }
 
@@ -225,7 +225,7 @@ impl Engine {
     pub(crate) fn seal(&mut self) {
         let Reader { keys, tables, history, sizes, .. } = &mut self.data;
         keys.seal(&mut self.key_merges, history.compacted_before, sizes);
-        tables.seal(&mut self.table_merges, ALL_FOLDED, sizes);
+        tables.seal(&mut self.table_merges, ALL_COMPACTED, sizes);
         history.seal(sizes);
     }
 
@@ -253,18 +253,14 @@ impl Engine {
     pub fn statistics(&self) -> Statistics {
         let plan = &self.plan;
         let data = &self.data;
-        let unwritten_bytes = plan.unwritten_bytes;
-        let leaving_bytes = plan.leaving_bytes;
-        let bytes_in_use = data.bytes_in_use();
         let obsolete_bytes = plan.obsolete_bytes();
+        let memory_bytes = plan.unwritten_bytes + plan.flushing_bytes;
         Statistics {
-            bytes: data
-                .stored_bytes()
-                .max(plan.file_bytes + obsolete_bytes + unwritten_bytes + leaving_bytes),
-            bytes_in_use,
+            bytes: data.stored_bytes().max(plan.file_bytes + obsolete_bytes + memory_bytes),
+            bytes_in_use: data.bytes_in_use(),
             records: data.history.kept + data.tables.live,
-            unwritten_bytes,
-            leaving_bytes,
+            unwritten_bytes: plan.unwritten_bytes,
+            leaving_bytes: plan.flushing_bytes,
             obsolete_bytes,
             checkpoint: plan.checkpoint,
             files: plan.files,

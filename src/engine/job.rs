@@ -17,9 +17,9 @@ use urd_wal::disk::Disk;
 
 use crate::blob::{Blob, FileId};
 use crate::directory::{self, Failure};
-use crate::history::{Compacted, Compaction};
+use crate::history::{Compaction, CompactionResult};
 use crate::manifest::Manifest;
-use crate::output::{Output, Role};
+use crate::output::{FileRole, OutputFile};
 use crate::sizes::Sizes;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,15 +34,15 @@ pub enum Kind {
     Rewrite,
 }
 
-pub(crate) enum Work {
+pub(crate) enum JobWork {
     Checkpoint {
-        outputs: Vec<Output>,
+        outputs: Vec<OutputFile>,
         manifest: Manifest,
         name: &'static str,
-        obsolete: Vec<(Role, FileId)>,
+        obsolete: Vec<(FileRole, FileId)>,
     },
     Compaction(Compaction),
-    Output(Output),
+    Output(OutputFile),
 }
 
 /// Background work of the engine. Run it, and pass the result to [`Engine::finish`](crate::Engine::finish).
@@ -50,7 +50,7 @@ pub(crate) enum Work {
 pub struct Job {
     pub(crate) kind: Kind,
     pub(crate) number: u64,
-    pub(crate) work: Work,
+    pub(crate) work: JobWork,
     pub(crate) sizes: Sizes,
     pub(crate) is_canceled: Arc<AtomicBool>,
 }
@@ -61,8 +61,8 @@ pub struct Done {
     pub(crate) kind: Kind,
     pub(crate) number: u64,
     /// The files that the job has completed, even if it failed afterwards.
-    pub(crate) files: Vec<(Output, Blob)>,
-    pub(crate) compacted: Option<Compacted>,
+    pub(crate) files: Vec<(OutputFile, Blob)>,
+    pub(crate) compacted: Option<CompactionResult>,
     pub(crate) result: Result<(), Failure>,
 }
 
@@ -77,13 +77,13 @@ impl Job {
         let mut done = Done { kind, number, files: Vec::new(), compacted: None, result: Ok(()) };
         let run = async {
             match work {
-                Work::Compaction(compaction) => {
+                JobWork::Compaction(compaction) => {
                     done.compacted = Some(disk.compute(move || compaction.run()).await?)
                 }
-                Work::Output(output) => {
+                JobWork::Output(output) => {
                     done.files.push(directory::write(disk, output, &sizes, &is_canceled).await?)
                 }
-                Work::Checkpoint { outputs, manifest, name, obsolete } => {
+                JobWork::Checkpoint { outputs, manifest, name, obsolete } => {
                     let draft = format!("{name}.new");
                     let files = &mut done.files;
                     let written =
@@ -109,7 +109,7 @@ impl Job {
     /// # Panics
     /// If the job is of another kind.
     pub fn compact(self) -> Done {
-        let Self { kind, number, work: Work::Compaction(compaction), .. } = self else {
+        let Self { kind, number, work: JobWork::Compaction(compaction), .. } = self else {
             panic!("not a compaction")
         };
         let (compacted, result) = match compaction.run() {
@@ -123,12 +123,12 @@ impl Job {
 /// Writes the files of a checkpoint, and its manifest under the name `draft`. Adds each complete file to `files`.
 async fn write_all<D: Disk>(
     disk: &D,
-    outputs: Vec<Output>,
+    outputs: Vec<OutputFile>,
     mut manifest: Manifest,
     draft: &str,
     sizes: &Sizes,
     is_canceled: &AtomicBool,
-    files: &mut Vec<(Output, Blob)>,
+    files: &mut Vec<(OutputFile, Blob)>,
 ) -> Result<(), Failure> {
     for output in outputs {
         let (output, blob) = directory::write(disk, output, sizes, is_canceled).await?;
@@ -143,7 +143,7 @@ async fn write_all<D: Disk>(
 async fn discard<D: Disk>(
     disk: &D,
     draft: &str,
-    files: &mut Vec<(Output, Blob)>,
+    files: &mut Vec<(OutputFile, Blob)>,
 ) -> Result<(), Failure> {
     directory::remove(disk, draft).await?;
     while let Some((output, blob)) = files.pop() {

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use crate::blob::{Blob, Checked, FileId, Sealer};
 use crate::damage::Damage;
-use crate::history::{History, Marks, Part, Segment};
+use crate::history::{DeadRecords, History, HistoryPart, Segment};
 use crate::index::Index;
-use crate::numbers::{Input, put_numbers};
-use crate::output::Role;
+use crate::numbers::{ByteReader, put_numbers};
+use crate::output::FileRole;
 use crate::reader::Reader;
 use crate::run::Run;
 use crate::sizes::Sizes;
@@ -17,16 +17,16 @@ pub(crate) const MAGIC: [u8; 8] = *b"urd-tree";
 pub(crate) const FORMAT: u32 = 4;
 
 #[derive(Clone)]
-pub(crate) struct Listed {
-    pub(crate) role: Role,
+pub(crate) struct ListedFile {
+    pub(crate) role: FileRole,
     pub(crate) id: FileId,
-    pub(crate) marks: Option<Arc<Marks>>,
+    pub(crate) dead: Option<Arc<DeadRecords>>,
 }
 
 #[derive(Clone, Default)]
 pub(crate) struct Manifest {
     /// The checkpoint's files, grouped by kind (history, keys, tables), the oldest first in each group.
-    pub(crate) files: Vec<Listed>,
+    pub(crate) files: Vec<ListedFile>,
     /// The checkpoint's sequence number within its directory.
     pub(crate) number: u64,
     compacted_before: u64,
@@ -36,17 +36,18 @@ pub(crate) struct Manifest {
 
 /// The format version in the first bytes of a checkpoint file. `None` without the magic bytes.
 pub(crate) fn format(beginning: &[u8]) -> Option<u32> {
-    Input(beginning.strip_prefix(&MAGIC)?).u32()
+    ByteReader(beginning.strip_prefix(&MAGIC)?).u32()
 }
 
 impl Manifest {
     /// A manifest that has the counters of `data` and lists its files. Runs and segments in memory are left out.
     pub(crate) fn of(data: &Reader) -> Self {
-        let segments = data.history.parts().map(|it| (Role::History, &it.segment.blob, &it.marks));
-        let keys = data.keys.runs.iter().map(|run| (Role::Keys, &run.blob, &None));
-        let tables = data.tables.runs.iter().map(|run| (Role::Tables, &run.blob, &None));
-        let files = segments.chain(keys).chain(tables).filter_map(|(role, blob, marks)| {
-            Some(Listed { role, id: blob.file()?, marks: marks.clone() })
+        let segments =
+            data.history.parts().map(|it| (FileRole::History, &it.segment.blob, &it.dead));
+        let keys = data.keys.runs.iter().map(|run| (FileRole::Keys, &run.blob, &None));
+        let tables = data.tables.runs.iter().map(|run| (FileRole::Tables, &run.blob, &None));
+        let files = segments.chain(keys).chain(tables).filter_map(|(role, blob, dead)| {
+            Some(ListedFile { role, id: blob.file()?, dead: dead.clone() })
         });
         let History { compacted_before, kept_bytes, .. } = data.history;
         let files = files.collect();
@@ -55,9 +56,9 @@ impl Manifest {
     }
 
     /// Lists a file as the newest one of its `role`.
-    pub(crate) fn add(&mut self, role: Role, id: FileId) {
+    pub(crate) fn add(&mut self, role: FileRole, id: FileId) {
         let position = self.files.partition_point(|listed| listed.role <= role);
-        self.files.insert(position, Listed { role, id, marks: None });
+        self.files.insert(position, ListedFile { role, id, dead: None });
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -68,8 +69,8 @@ impl Manifest {
             &[self.number, self.compacted_before, self.kept_bytes, self.table_bytes, count],
         );
         let none = Arc::default();
-        for Listed { role, id, marks } in &self.files {
-            let Marks { bits, bytes, .. } = &**marks.as_ref().unwrap_or(&none);
+        for ListedFile { role, id, dead } in &self.files {
+            let DeadRecords { bits, bytes, .. } = &**dead.as_ref().unwrap_or(&none);
             let fingerprint = id.fingerprint.into();
             let words = bits.len() as u64;
             put_numbers(
@@ -94,7 +95,7 @@ impl Manifest {
         if format(body) != Some(FORMAT) {
             return None;
         }
-        let mut input = Input(body.get(12..)?);
+        let mut input = ByteReader(body.get(12..)?);
         let [number, compacted_before, kept_bytes, table_bytes, count] = input.numbers()?;
         let files = (0..count).map(|_| listed(&mut input)).collect::<Option<Vec<_>>>()?;
         let largest = number.max(compacted_before).max(kept_bytes).max(table_bytes);
@@ -112,21 +113,21 @@ impl Manifest {
         blobs: Vec<Blob>,
         mut on_damage: impl FnMut(Box<Damage>) -> Checked<()>,
     ) -> Checked<Reader> {
-        let mut parts = Vec::<Part>::new();
+        let mut parts = Vec::<HistoryPart>::new();
         let mut keys = Vec::new();
         let mut tables = Vec::new();
-        let mut add = |listed: &Listed, blob: Blob| {
+        let mut add = |listed: &ListedFile, blob: Blob| {
             if blob.file() != Some(listed.id) {
                 return Err(blob.damage(blob.len(), "it is not the file that the checkpoint lists"));
             }
-            if listed.role == Role::History {
+            if listed.role == FileRole::History {
                 let part = part(listed, blob, parts.last())?;
                 parts.push(part);
                 return Ok(());
             }
             let run = Run::open(blob)?;
             if !run.is_empty() {
-                let runs = if listed.role == Role::Keys { &mut keys } else { &mut tables };
+                let runs = if listed.role == FileRole::Keys { &mut keys } else { &mut tables };
                 runs.push(Arc::new(run));
             }
             Ok(())
@@ -148,35 +149,35 @@ impl Manifest {
     }
 }
 
-fn part(listed: &Listed, blob: Blob, before: Option<&Part>) -> Checked<Part> {
-    let mut part = Part::new(Segment::open(blob)?);
+fn part(listed: &ListedFile, blob: Blob, before: Option<&HistoryPart>) -> Checked<HistoryPart> {
+    let mut part = HistoryPart::new(Segment::open(blob)?);
     let segment = &part.segment;
     let records = part.segment.records().len();
-    let fits = |marks: &Arc<Marks>| {
-        marks.bits.len() == records.div_ceil(64)
-            && marks.count < records as u64
-            && marks.bytes < segment.blob.len() as u64
+    let fits = |dead: &Arc<DeadRecords>| {
+        dead.bits.len() == records.div_ceil(64)
+            && dead.count < records as u64
+            && dead.bytes < segment.blob.len() as u64
     };
     let follows = before.is_none_or(|before| before.segment.last < segment.first);
-    if !follows || !listed.marks.as_ref().is_none_or(fits) {
+    if !follows || !listed.dead.as_ref().is_none_or(fits) {
         return Err(segment.blob.damage(0, "it does not fit its place in the checkpoint"));
     }
-    part.marks.clone_from(&listed.marks);
+    part.dead.clone_from(&listed.dead);
     Ok(part)
 }
 
-fn listed(input: &mut Input<'_>) -> Option<Listed> {
+fn listed(input: &mut ByteReader<'_>) -> Option<ListedFile> {
     let [role, number, bytes, fingerprint, dead_bytes, words] = input.numbers()?;
     if number >= 1 << 63 {
         return None;
     }
-    let role = *Role::ALL.get(usize::try_from(role).ok()?)?;
+    let role = *FileRole::ALL.get(usize::try_from(role).ok()?)?;
     let id = FileId { number, bytes, fingerprint: fingerprint.try_into().ok()? };
     if words == 0 {
-        return Some(Listed { role, id, marks: None });
+        return Some(ListedFile { role, id, dead: None });
     }
     let bits = (0..words).map(|_| input.u64()).collect::<Option<Vec<_>>>()?;
     let count = bits.iter().map(|word| u64::from(word.count_ones())).sum();
-    let marks = Marks { bits, count, bytes: dead_bytes };
-    Some(Listed { role, id, marks: Some(Arc::new(marks)) })
+    let dead = DeadRecords { bits, count, bytes: dead_bytes };
+    Some(ListedFile { role, id, dead: Some(Arc::new(dead)) })
 }

@@ -10,7 +10,7 @@ use std::sync::{LazyLock, OnceLock, mpsc};
 use memmap2::{Advice, Mmap};
 
 /// A read request: a file that was opened with `O_DIRECT`, and a page-aligned byte range.
-pub(crate) type Read<'a> = (&'a File, Range<usize>);
+pub(crate) type DirectRead<'a> = (&'a File, Range<usize>);
 
 /// Channel to a thread that drops mappings. Dropping the last mapping of a deleted file frees its blocks, and so
 /// waits for the disk.
@@ -22,14 +22,14 @@ static UNMAPPER: LazyLock<mpsc::Sender<Mmap>> = LazyLock::new(|| {
     sender
 });
 
-pub(crate) struct Map {
+pub(crate) struct MappedFile {
     map: Option<Mmap>,
     path: PathBuf,
     /// The mapped file, opened again with `O_DIRECT` at the first direct read. `None` if that failed.
     direct: OnceLock<Option<File>>,
 }
 
-impl Map {
+impl MappedFile {
     #[allow(unsafe_code)]
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
@@ -79,7 +79,7 @@ impl Map {
     }
 }
 
-impl Drop for Map {
+impl Drop for MappedFile {
     fn drop(&mut self) {
         // Close the `O_DIRECT` descriptor before a background thread unmaps the file. Dropping the last reference to a deleted
         // file frees its blocks, which must not stall this thread.

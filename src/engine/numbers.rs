@@ -9,9 +9,9 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
 }
 
 /// Decodes numbers from the front of a byte slice. Its methods return `None` if the slice is too short, or a number too large.
-pub(crate) struct Input<'a>(pub(crate) &'a [u8]);
+pub(crate) struct ByteReader<'a>(pub(crate) &'a [u8]);
 
-impl<'a> Input<'a> {
+impl<'a> ByteReader<'a> {
     #[inline(always)]
     pub(crate) fn varint(&mut self) -> Option<u64> {
         let mut number = 0;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::blob::{Blob, Checked, FileId, PAGE_BYTES, Sealer};
-use crate::cpu::give_way;
-use crate::history::{Part, Rewrite, Segment};
+use crate::cpu::yield_cpu;
+use crate::history::{HistoryPart, Rewrite, Segment};
 use crate::run::{Merge, Run};
 
 /// Bytes that a job reads before it yields the CPU. Reading them takes about 300 us.
@@ -12,13 +12,13 @@ const STEP_BYTES: usize = 64 << 10;
 
 /// The kinds of data files, in the order in which the manifest lists them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Role {
+pub(crate) enum FileRole {
     History,
     Keys,
     Tables,
 }
 
-impl Role {
+impl FileRole {
     pub(crate) const ALL: [Self; 3] = [Self::History, Self::Keys, Self::Tables];
 
     pub(crate) fn file_name(self, number: u64) -> String {
@@ -27,21 +27,21 @@ impl Role {
     }
 }
 
-pub(crate) enum Source {
+pub(crate) enum FileSource {
     Merge(Box<Merge>),
     Rewrite(Rewrite),
     /// Copies an existing file. The number is the offset of the next byte to copy.
-    Copy(Shared, usize),
+    Copy(BlobOwner, usize),
 }
 
 /// A reference to a run or a segment that keeps its bytes alive.
 #[derive(Clone)]
-pub(crate) enum Shared {
+pub(crate) enum BlobOwner {
     Run(Arc<Run>),
     Segment(Arc<Segment>),
 }
 
-impl Shared {
+impl BlobOwner {
     pub(crate) fn blob(&self) -> &Blob {
         match self {
             Self::Run(run) => &run.blob,
@@ -50,10 +50,10 @@ impl Shared {
     }
 }
 
-pub(crate) struct Output {
-    pub(crate) role: Role,
+pub(crate) struct OutputFile {
+    pub(crate) role: FileRole,
     pub(crate) number: u64,
-    pub(crate) source: Source,
+    pub(crate) source: FileSource,
     /// The estimated length of the file in bytes. The file may turn out longer.
     pub(crate) estimate: u64,
     body: Vec<u8>,
@@ -61,16 +61,16 @@ pub(crate) struct Output {
     is_complete: bool,
 }
 
-impl Output {
-    pub(crate) fn new(role: Role, number: u64, source: Source, estimate: u64) -> Self {
+impl OutputFile {
+    pub(crate) fn new(role: FileRole, number: u64, source: FileSource, estimate: u64) -> Self {
         let body = Vec::new();
         let sealer = Sealer::default();
         Self { role, number, source, estimate, body, sealer, is_complete: false }
     }
 
-    pub(crate) fn of_parts(number: u64, parts: &[Part]) -> Self {
+    pub(crate) fn of_parts(number: u64, parts: &[HistoryPart]) -> Self {
         let estimate = parts.iter().map(|part| part.live_bytes().saturating_sub(16)).sum();
-        Self::new(Role::History, number, Source::Rewrite(Rewrite::new(parts)), estimate)
+        Self::new(FileRole::History, number, FileSource::Rewrite(Rewrite::new(parts)), estimate)
     }
 
     /// Produces the next piece of a new data file, with its offset. Each piece but the last is a multiple of `unit` bytes long,
@@ -84,12 +84,12 @@ impl Output {
         // A step ends with a whole record. An eighth of a piece is enough for most, and a longer one moves the buffer.
         self.body.reserve(missing + 2 * PAGE_BYTES + unit / 8);
         let bytes = missing.min(STEP_BYTES);
-        give_way();
+        yield_cpu();
         self.is_complete = match &mut self.source {
-            Source::Merge(merge) => merge.step(bytes, &mut self.body)?,
-            Source::Rewrite(rewrite) => rewrite.step(bytes, &mut self.body)?,
-            Source::Copy(shared, offset) => {
-                let blob = shared.blob();
+            FileSource::Merge(merge) => merge.step(bytes, &mut self.body)?,
+            FileSource::Rewrite(rewrite) => rewrite.step(bytes, &mut self.body)?,
+            FileSource::Copy(owner, offset) => {
+                let blob = owner.blob();
                 let begin = *offset;
                 *offset = blob.len().min(begin + bytes);
                 blob.read_ahead(begin, *offset);

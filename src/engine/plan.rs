@@ -7,19 +7,19 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use crate::blob::{Blob, FileId};
-use crate::job::{Job, Kind, Work};
-use crate::output::{Output, Role, Source};
+use crate::job::{Job, JobWork, Kind};
+use crate::output::{FileRole, FileSource, OutputFile};
 use crate::reader::Reader;
 use crate::run::Run;
 use crate::sizes::Sizes;
 
 /// A background job of the engine, such as a merge or a checkpoint, that has begun and not finished.
-pub(crate) struct Running {
+pub(crate) struct RunningJob {
     pub(crate) number: u64,
     pub(crate) kind: Kind,
     /// The input runs, if the job is a merge.
     pub(crate) runs: Vec<Arc<Run>>,
-    pub(crate) role: Role,
+    pub(crate) role: FileRole,
     pub(crate) is_canceled: Arc<AtomicBool>,
     /// Whether `Engine::clear_keys` was called during this job. History or key index files that the job writes are discarded.
     pub(crate) is_stale: bool,
@@ -38,8 +38,8 @@ pub(crate) enum Defragmentation {
 
 /// The engine's running background jobs, and the files that the next checkpoints write or delete.
 #[derive(Default)]
-pub(crate) struct Plan {
-    pub(crate) running: Vec<Running>,
+pub(crate) struct JobPlan {
+    pub(crate) running: Vec<RunningJob>,
     /// Count of the background jobs begun so far, which is also the newest job's number.
     pub(crate) jobs: u64,
     pub(crate) next_file: u64,
@@ -48,7 +48,7 @@ pub(crate) struct Plan {
     /// The manifest's file name, if it is not [`CHECKPOINT_FILE`](crate::CHECKPOINT_FILE).
     pub(crate) manifest: Option<&'static str>,
     /// Files that are not used any more. The checkpoint under way deletes the first `deleting` of them.
-    pub(crate) obsolete: Vec<(Role, FileId)>,
+    pub(crate) obsolete: Vec<(FileRole, FileId)>,
     pub(crate) deleting: usize,
     pub(crate) defragmentation: Option<Defragmentation>,
     /// Whether the last search for files to merge or rewrite found none, and no job has finished since. Saves a new search.
@@ -56,17 +56,17 @@ pub(crate) struct Plan {
     /// Whether a compaction goes before a due checkpoint. The two alternate, so that neither starves.
     pub(crate) is_compaction_next: bool,
     pub(crate) unwritten_bytes: u64,
-    pub(crate) leaving_bytes: u64,
+    pub(crate) flushing_bytes: u64,
     pub(crate) files: u64,
     pub(crate) file_bytes: u64,
 }
 
-impl Plan {
+impl JobPlan {
     pub(crate) fn obsolete_bytes(&self) -> u64 {
         self.obsolete.iter().map(|(_, file)| file.bytes).sum()
     }
 
-    pub(crate) fn runs(&self, kind: Kind) -> bool {
+    pub(crate) fn is_running(&self, kind: Kind) -> bool {
         self.running.iter().any(|job| job.kind == kind)
     }
 
@@ -78,7 +78,7 @@ impl Plan {
         blob.file().is_some_and(|file| file.number < before)
     }
 
-    pub(crate) fn retire(&mut self, role: Role, blob: &Blob) {
+    pub(crate) fn retire(&mut self, role: FileRole, blob: &Blob) {
         if let Some(file) = blob.file() {
             self.obsolete.push((role, file));
         }
@@ -87,22 +87,22 @@ impl Plan {
     /// Schedules the history and key index files of `data` for deletion. Such files from jobs still running are discarded, too.
     pub(crate) fn abandon(&mut self, data: &Reader) {
         for run in &data.keys.runs {
-            self.retire(Role::Keys, &run.blob);
+            self.retire(FileRole::Keys, &run.blob);
         }
         for part in data.history.parts() {
-            self.retire(Role::History, &part.segment.blob);
+            self.retire(FileRole::History, &part.segment.blob);
         }
         for job in &mut self.running {
             job.is_stale = true;
         }
     }
 
-    pub(crate) fn begin(&mut self, kind: Kind, work: Work, sizes: Sizes) -> Job {
+    pub(crate) fn begin(&mut self, kind: Kind, work: JobWork, sizes: Sizes) -> Job {
         let (role, runs) = match &work {
-            Work::Output(Output { role, source: Source::Merge(merge), .. }) => {
+            JobWork::Output(OutputFile { role, source: FileSource::Merge(merge), .. }) => {
                 (*role, merge.inputs.clone())
             }
-            _ => (Role::History, Vec::new()),
+            _ => (FileRole::History, Vec::new()),
         };
         let excluded: &[Kind] = match kind {
             Kind::Checkpoint => &[Kind::Checkpoint, Kind::Compaction],
@@ -111,7 +111,7 @@ impl Plan {
             Kind::Merge => &[],
         };
         assert!(
-            !excluded.iter().any(|other| self.runs(*other)),
+            !excluded.iter().any(|other| self.is_running(*other)),
             "invariant: a {kind:?} runs beside none of {excluded:?}"
         );
         debug_assert!(
@@ -129,7 +129,7 @@ impl Plan {
         let number = self.jobs;
         let is_canceled = Arc::<AtomicBool>::default();
         let job = Job { kind, number, work, sizes, is_canceled: Arc::clone(&is_canceled) };
-        self.running.push(Running { number, kind, runs, role, is_canceled, is_stale: false });
+        self.running.push(RunningJob { number, kind, runs, role, is_canceled, is_stale: false });
         job
     }
 

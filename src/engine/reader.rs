@@ -10,8 +10,8 @@ use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::insist;
 use crate::history::{Change, Changes, History, Replaced};
-use crate::index::{ALL_FOLDED, Count, Cursor, Found, Index, Keys};
-use crate::output::Role;
+use crate::index::{ALL_COMPACTED, Count, Cursor, Found, Index, Keys};
+use crate::output::FileRole;
 use crate::run::{Entry, Residence, RunCursor, descend};
 use crate::sizes::Sizes;
 
@@ -70,11 +70,11 @@ impl fmt::Debug for Reader {
 
 impl Reader {
     /// The index of `role`, and the revision before which a merge of its runs keeps only the newest change of each key.
-    pub(crate) fn index(&self, role: Role) -> (&Index, u64) {
-        if role == Role::Keys {
+    pub(crate) fn index(&self, role: FileRole) -> (&Index, u64) {
+        if role == FileRole::Keys {
             (&self.keys, self.history.compacted_before)
         } else {
-            (&self.tables, ALL_FOLDED)
+            (&self.tables, ALL_COMPACTED)
         }
     }
 }
@@ -119,14 +119,14 @@ impl Reader {
     /// All uncompacted versions of the keys from `from` on, sorted by key, each key's newest first. May miss unpublished ones.
     pub fn versions(&self, from: &[u8]) -> impl Iterator<Item = Entry<'_>> {
         let compacted_before = self.history.compacted_before;
-        let mut folded_key = None;
+        let mut compacted_key = None;
         merged(&self.keys, from).filter(move |entry| {
             if entry.id.revision >= compacted_before {
                 return true;
             }
             // Of a key's compacted changes, only the newest is kept, and only if it is a put.
-            let is_newest = folded_key != Some(entry.key);
-            folded_key = Some(entry.key);
+            let is_newest = compacted_key != Some(entry.key);
+            compacted_key = Some(entry.key);
             is_newest && entry.is_live
         })
     }
@@ -239,10 +239,10 @@ impl Reader {
     }
 
     /// Turns the kernel's read-ahead for the engine's files off (`true`, for random reads) or on.
-    pub fn expect_scattered_reads(&self, is_so: bool) {
-        self.expects_scattered_reads.store(is_so, Relaxed);
+    pub fn expect_scattered_reads(&self, enabled: bool) {
+        self.expects_scattered_reads.store(enabled, Relaxed);
         for blob in self.blobs() {
-            blob.expect_scattered_reads(is_so);
+            blob.expect_scattered_reads(enabled);
         }
     }
 

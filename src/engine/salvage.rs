@@ -14,8 +14,8 @@ use crate::choice::Wanted;
 use crate::damage::Damage;
 use crate::directory::{self, CHECKPOINT_FILE, Failure};
 use crate::engine::Engine;
-use crate::history::{Change, Part};
-use crate::output::Role;
+use crate::history::{Change, HistoryPart};
+use crate::output::FileRole;
 use crate::reader::Reader;
 use crate::staging::Incoming;
 
@@ -42,10 +42,10 @@ impl Salvage {
         let mut kept = Vec::new();
         for (file, blob) in std::mem::take(&mut manifest.files).into_iter().zip(blobs) {
             match blob {
-                _ if file.role == Role::Keys => {}
+                _ if file.role == FileRole::Keys => {}
                 Ok(blob) => {
                     // Skip the page checksums of history files: each record has its own, so intact records stay readable.
-                    kept.push(if file.role == Role::History { blob.trusted() } else { blob });
+                    kept.push(if file.role == FileRole::History { blob.trusted() } else { blob });
                     manifest.files.push(file);
                 }
                 Err(damage) => lost = lost.or(Some(damage)),
@@ -123,7 +123,7 @@ impl Salvage {
     }
 }
 
-fn copy_part(part: &Part, replacements: &Replacements, engine: &mut Engine) -> Checked<()> {
+fn copy_part(part: &HistoryPart, replacements: &Replacements, engine: &mut Engine) -> Checked<()> {
     let records = part.segment.records();
     for index in (0..records.len()).filter(|index| !part.is_dead(*index)) {
         let change = records.read_next(index).map(|(change, _)| change).or_else(|damage| {
@@ -134,11 +134,11 @@ fn copy_part(part: &Part, replacements: &Replacements, engine: &mut Engine) -> C
         if engine.history.last() >= Some(id) {
             return Err(part.segment.blob.damage(0, "a record is out of order"));
         }
-        let (place, _) = engine.place(key);
+        let (point, _) = engine.place(key);
         if is_live {
-            engine.put(place, id, key, head, value)
+            engine.put(point, id, key, head, value)
         } else {
-            engine.delete(place, id, key)
+            engine.delete(point, id, key)
         }
     }
     Ok(())
@@ -146,7 +146,7 @@ fn copy_part(part: &Part, replacements: &Replacements, engine: &mut Engine) -> C
 
 /// Whether a peer's record `other` is a copy of the damaged history record `index`. `other` was fetched by the local record's
 /// change id, so it can be a different record if that id is damaged too.
-fn is_same(part: &Part, index: usize, other: &[u8]) -> bool {
+fn is_same(part: &HistoryPart, index: usize, other: &[u8]) -> bool {
     let blob: &Blob = &part.segment.blob;
     let records = part.segment.records();
     let is_id_sound = part.segment.places_of_id(index).all(|it| blob.verified(it).is_ok());

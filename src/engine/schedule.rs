@@ -8,10 +8,10 @@ use crate::blob::{Blob, Checked};
 use crate::choice::{NextJob, Wanted, choose};
 use crate::directory::{CHECKPOINT_FILE, Failure};
 use crate::engine::Engine;
-use crate::history::{Compaction, Part, Rewrite, Segment};
-use crate::job::{Done, Job, Kind, Work};
+use crate::history::{Compaction, HistoryPart, Rewrite, Segment};
+use crate::job::{Done, Job, JobWork, Kind};
 use crate::manifest::Manifest;
-use crate::output::{Output, Role, Source};
+use crate::output::{FileRole, FileSource, OutputFile};
 use crate::plan::Defragmentation;
 use crate::reader::Reader;
 use crate::run::{Merge, Run, total_bytes, total_entries};
@@ -27,16 +27,17 @@ pub struct Finished {
 
 impl Reader {
     /// Plans the files for all segments and runs that are only in memory. `number` allocates a file number.
-    pub(crate) fn flush(&self, mut number: impl FnMut() -> u64) -> Vec<Output> {
-        let parts: Vec<Part> = self.history.parts().skip(self.history.files()).cloned().collect();
+    pub(crate) fn flush(&self, mut number: impl FnMut() -> u64) -> Vec<OutputFile> {
+        let parts: Vec<HistoryPart> =
+            self.history.parts().skip(self.history.files()).cloned().collect();
         let mut outputs = Vec::new();
         let mut rest = &parts[..];
         while !rest.is_empty() {
             let (fitting, later) = rest.split_at(Rewrite::fitting(rest, &self.sizes));
-            outputs.push(Output::of_parts(number(), fitting));
+            outputs.push(OutputFile::of_parts(number(), fitting));
             rest = later;
         }
-        for role in [Role::Keys, Role::Tables] {
+        for role in [FileRole::Keys, FileRole::Tables] {
             let (index, _) = self.index(role);
             if index.files() < index.runs.len() {
                 outputs.push(self.merge(role, index.files()..index.runs.len(), number()));
@@ -45,21 +46,21 @@ impl Reader {
         outputs
     }
 
-    fn merge(&self, role: Role, runs: std::ops::Range<usize>, number: u64) -> Output {
-        let (index, folded) = self.index(role);
+    fn merge(&self, role: FileRole, runs: std::ops::Range<usize>, number: u64) -> OutputFile {
+        let (index, compacted_before) = self.index(role);
         let inputs = index.runs[runs.clone()].to_vec();
         let bytes = total_bytes(&inputs);
         let entries = total_entries(&inputs);
         // Estimate the merged file's size optimistically: assume that this merge drops every obsolete entry of the whole index.
         let garbage = total_entries(&index.runs).saturating_sub(self.kept(role));
         let estimate = bytes / entries.max(1) * entries.saturating_sub(garbage);
-        let merge = Merge::new(inputs, folded, runs.start > 0);
-        Output::new(role, number, Source::Merge(Box::new(merge)), estimate)
+        let merge = Merge::new(inputs, compacted_before, runs.start > 0);
+        OutputFile::new(role, number, FileSource::Merge(Box::new(merge)), estimate)
     }
 
     /// The number of entries that the index of `role` would have after a merge of all its runs.
-    fn kept(&self, role: Role) -> u64 {
-        if role == Role::Keys { self.history.kept } else { self.tables.live }
+    fn kept(&self, role: FileRole) -> u64 {
+        if role == FileRole::Keys { self.history.kept } else { self.tables.live }
     }
 }
 
@@ -72,12 +73,12 @@ impl Engine {
             NextJob::Checkpoint => Some(self.begin_checkpoint()),
             NextJob::Merge { role, runs } => {
                 let output = self.data.merge(role, runs, self.plan.file_number());
-                Some(self.plan.begin(Kind::Merge, Work::Output(output), self.data.sizes))
+                Some(self.plan.begin(Kind::Merge, JobWork::Output(output), self.data.sizes))
             }
             NextJob::Rewrite { segments } => {
                 let parts = &self.data.history.sealed[segments];
-                let output = Output::of_parts(self.plan.file_number(), parts);
-                Some(self.plan.begin(Kind::Rewrite, Work::Output(output), self.data.sizes))
+                let output = OutputFile::of_parts(self.plan.file_number(), parts);
+                Some(self.plan.begin(Kind::Rewrite, JobWork::Output(output), self.data.sizes))
             }
             NextJob::CommitDefragmentation => {
                 self.plan.is_idle = true;
@@ -96,7 +97,7 @@ impl Engine {
         self.seal();
         self.plan.is_compaction_next = false;
         let compaction = Compaction::new(&mut self.data.history, until, &self.data.sizes);
-        self.plan.begin(Kind::Compaction, Work::Compaction(compaction), self.data.sizes)
+        self.plan.begin(Kind::Compaction, JobWork::Compaction(compaction), self.data.sizes)
     }
 
     /// Begins a checkpoint of all changes so far.
@@ -105,10 +106,10 @@ impl Engine {
     /// If a checkpoint or a compaction is under way.
     pub fn begin_checkpoint(&mut self) -> Job {
         assert!(
-            !self.plan.runs(Kind::Checkpoint) && !self.plan.runs(Kind::Compaction),
+            !self.plan.is_running(Kind::Checkpoint) && !self.plan.is_running(Kind::Compaction),
             "invariant: a checkpoint begins after the last checkpoint or compaction has finished"
         );
-        debug_assert_eq!(self.plan.leaving_bytes, 0, "invariant: the last checkpoint has ended");
+        debug_assert_eq!(self.plan.flushing_bytes, 0, "invariant: the last checkpoint has ended");
         self.seal();
         self.check_files();
         self.data.keys.check_count();
@@ -119,14 +120,14 @@ impl Engine {
         self.table_merges.freeze(&self.data.tables);
         let plan = &mut self.plan;
         let outputs = self.data.flush(|| plan.file_number());
-        plan.leaving_bytes = std::mem::take(&mut plan.unwritten_bytes);
+        plan.flushing_bytes = std::mem::take(&mut plan.unwritten_bytes);
         plan.deleting = plan.obsolete.len();
         plan.is_compaction_next = true;
         let mut manifest = Manifest::of(&self.data);
         let obsolete = plan.obsolete.clone();
         manifest.number = plan.checkpoint + 1;
         let name = plan.manifest.unwrap_or(CHECKPOINT_FILE);
-        let work = Work::Checkpoint { outputs, manifest, name, obsolete };
+        let work = JobWork::Checkpoint { outputs, manifest, name, obsolete };
         plan.begin(Kind::Checkpoint, work, self.data.sizes)
     }
 
@@ -142,7 +143,7 @@ impl Engine {
         let mut finished = Finished::default();
         self.plan.is_idle = false;
         for (output, blob) in files {
-            if result.is_err() || job.is_stale && output.role != Role::Tables {
+            if result.is_err() || job.is_stale && output.role != FileRole::Tables {
                 self.plan.retire(output.role, &blob);
             } else {
                 self.install(&output, blob)?;
@@ -156,7 +157,7 @@ impl Engine {
             // then show the key as live.
             self.data.keys.found = None;
             for part in compacted.install(&mut self.data.history) {
-                self.plan.retire(Role::History, &part.segment.blob);
+                self.plan.retire(FileRole::History, &part.segment.blob);
             }
         }
         if kind == Kind::Checkpoint {
@@ -186,7 +187,7 @@ impl Engine {
         );
     }
 
-    fn install(&mut self, output: &Output, blob: Blob) -> Checked<()> {
+    fn install(&mut self, output: &OutputFile, blob: Blob) -> Checked<()> {
         let data = &mut self.data;
         let plan = &mut self.plan;
         let role = output.role;
@@ -194,24 +195,24 @@ impl Engine {
             blob.expect_scattered_reads(true);
         }
         match &output.source {
-            Source::Rewrite(Rewrite { inputs, .. }) => {
+            FileSource::Rewrite(Rewrite { inputs, .. }) => {
                 data.history.replace(inputs, Segment::open(blob)?);
                 for part in inputs {
                     plan.retire(role, &part.segment.blob);
                 }
             }
-            Source::Merge(merge) => {
+            FileSource::Merge(merge) => {
                 let run = Run::open(blob)?;
                 if run.is_empty() {
                     plan.retire(role, &run.blob);
                 }
-                let index = if role == Role::Keys { &mut data.keys } else { &mut data.tables };
+                let index = if role == FileRole::Keys { &mut data.keys } else { &mut data.tables };
                 index.replace(&merge.inputs, run);
                 for run in &merge.inputs {
                     plan.retire(role, &run.blob);
                 }
             }
-            Source::Copy(..) => unreachable!("invariant: only exports copy files"),
+            FileSource::Copy(..) => unreachable!("invariant: only exports copy files"),
         }
         Ok(())
     }
@@ -220,9 +221,9 @@ impl Engine {
         self.key_merges.thaw();
         self.table_merges.thaw();
         let plan = &mut self.plan;
-        let leaving = std::mem::take(&mut plan.leaving_bytes);
+        let flushing = std::mem::take(&mut plan.flushing_bytes);
         if !is_durable {
-            plan.unwritten_bytes += leaving;
+            plan.unwritten_bytes += flushing;
             return;
         }
         plan.checkpoint += 1;
@@ -237,9 +238,9 @@ impl Engine {
     }
 
     /// Lets the next jobs free all space that dead changes and removed records take. `false` cancels the defragmentation.
-    pub fn set_defragmenting(&mut self, is_so: bool) {
+    pub fn set_defragmenting(&mut self, enabled: bool) {
         let first_step = Defragmentation::Flush { after: self.plan.jobs };
-        self.plan.defragmentation = if is_so { Some(first_step) } else { None };
+        self.plan.defragmentation = if enabled { Some(first_step) } else { None };
     }
 
     pub fn is_defragmenting(&self) -> bool {
@@ -248,7 +249,7 @@ impl Engine {
 
     /// Whether a job of this kind is under way.
     pub fn runs(&self, kind: Kind) -> bool {
-        self.plan.runs(kind)
+        self.plan.is_running(kind)
     }
 
     pub fn has_jobs(&self) -> bool {

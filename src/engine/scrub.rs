@@ -4,7 +4,7 @@ use std::io;
 
 use crate::blob::{PAGE_BYTES, Sealer};
 use crate::damage::Damage;
-use crate::manifest::{Listed, Manifest};
+use crate::manifest::{ListedFile, Manifest};
 use crate::reader::Reader;
 
 /// Name and checksum of one of the engine's data files.
@@ -25,7 +25,7 @@ impl StoredFile {
 impl Reader {
     /// The names and checksums of the engine's index and history files on disk.
     pub fn files(&self) -> Vec<StoredFile> {
-        let stored = |Listed { role, id, .. }| StoredFile {
+        let stored = |ListedFile { role, id, .. }| StoredFile {
             name: role.file_name(id.number),
             fingerprint: id.fingerprint,
         };

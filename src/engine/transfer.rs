@@ -7,13 +7,13 @@ use std::collections::VecDeque;
 use urd_base::version::NEWER;
 use urd_wal::disk::{Disk, File};
 
-use crate::blob::{Blob, PAGE_BYTES, Storage};
+use crate::blob::{Blob, BlobStorage, PAGE_BYTES};
 use crate::damage::Damage;
 use crate::directory::{self, Failure};
 use crate::manifest::{FORMAT, Manifest};
-use crate::numbers::Input;
+use crate::numbers::ByteReader;
 use crate::open::read_named;
-use crate::output::{Output, Role, Shared, Source};
+use crate::output::{BlobOwner, FileRole, FileSource, OutputFile};
 use crate::reader::Snapshot;
 use crate::staging::{INCOMING_FILE, Incoming, Staging};
 
@@ -29,7 +29,7 @@ const MANIFEST_BYTES_MAX: usize = 1 << 30;
 
 pub struct Export {
     /// The files that are not completely sent, in the order of the manifest.
-    outputs: VecDeque<Output>,
+    outputs: VecDeque<OutputFile>,
     manifest: Manifest,
     /// Number of the snapshot's files that are completely exported.
     files: usize,
@@ -44,17 +44,20 @@ pub struct Export {
 
 impl Export {
     pub fn new(snapshot: &Snapshot) -> Self {
-        let copy = |role, shared: Shared| {
-            let bytes = shared.blob().file()?.bytes;
-            Some(Output::new(role, 0, Source::Copy(shared, 0), bytes))
+        let copy = |role, owner: BlobOwner| {
+            let bytes = owner.blob().file()?.bytes;
+            Some(OutputFile::new(role, 0, FileSource::Copy(owner, 0), bytes))
         };
-        let parts =
-            snapshot.history.parts().map(|it| (Role::History, Shared::Segment(it.segment.clone())));
-        let keys = snapshot.keys.runs.iter().map(|run| (Role::Keys, Shared::Run(run.clone())));
+        let parts = snapshot
+            .history
+            .parts()
+            .map(|it| (FileRole::History, BlobOwner::Segment(it.segment.clone())));
+        let keys =
+            snapshot.keys.runs.iter().map(|run| (FileRole::Keys, BlobOwner::Run(run.clone())));
         let tables =
-            snapshot.tables.runs.iter().map(|run| (Role::Tables, Shared::Run(run.clone())));
-        let files = parts.chain(keys).chain(tables).filter_map(|(role, shared)| copy(role, shared));
-        let mut outputs: Vec<Output> = files.collect();
+            snapshot.tables.runs.iter().map(|run| (FileRole::Tables, BlobOwner::Run(run.clone())));
+        let files = parts.chain(keys).chain(tables).filter_map(|(role, owner)| copy(role, owner));
+        let mut outputs: Vec<OutputFile> = files.collect();
         let mut manifest = Manifest::of(snapshot);
         for output in snapshot.flush(|| 0) {
             manifest.add(output.role, Default::default());
@@ -157,7 +160,7 @@ impl<D: Disk> Import<D> {
 
     async fn put(&mut self, chunk: &[u8]) -> Result<(), Failure> {
         let refused = |text: &str| Failure::Refused(text.to_owned());
-        let mut input = Input(chunk.strip_prefix(&MAGIC).unwrap_or_default());
+        let mut input = ByteReader(chunk.strip_prefix(&MAGIC).unwrap_or_default());
         let head = (|| Some((input.u32()?, input.u32()?, input.numbers()?)))();
         let (format, role, [number, offset]) =
             head.ok_or_else(|| refused("a chunk has no head"))?;
@@ -180,7 +183,7 @@ impl<D: Disk> Import<D> {
         {
             file.close().await.map_err(Failure::of(disk, "close", &name))?;
         }
-        let Some(role) = Role::ALL.get(role as usize) else {
+        let Some(role) = FileRole::ALL.get(role as usize) else {
             self.manifest.extend_from_slice(data);
             return if self.manifest.len() > MANIFEST_BYTES_MAX {
                 Err(refused("too many files"))
@@ -217,7 +220,7 @@ impl<D: Disk> Import<D> {
         let Some((MANIFEST, files, _)) = self.last else {
             return Err(Failure::Refused("they are incomplete".to_owned()));
         };
-        let bytes = Storage::Heap(std::mem::take(&mut self.manifest));
+        let bytes = BlobStorage::Heap(std::mem::take(&mut self.manifest));
         let mut manifest = Manifest::decode(&Blob::of_file("manifest".to_owned(), 0, bytes)?)?;
         if !manifest.files.iter().map(|file| file.id.number).eq(0..files) {
             return Err(Failure::Refused("the manifest lists other files".to_owned()));

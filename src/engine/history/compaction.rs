@@ -7,10 +7,10 @@
 use std::sync::Arc;
 
 use super::segment::{SLOT_BYTES, cost};
-use super::{History, Marks, Part};
+use super::{DeadRecords, History, HistoryPart};
 use crate::blob::Checked;
 use crate::change::ChangeId;
-use crate::cpu::give_way;
+use crate::cpu::yield_cpu;
 use crate::sizes::Sizes;
 
 /// While old key versions are marked as dead, the one that is this many further on is prefetched into the CPU's cache.
@@ -26,9 +26,9 @@ pub(crate) struct Compaction {
     changes_max: usize,
 }
 
-pub(crate) struct Compacted {
+pub(crate) struct CompactionResult {
     /// For each segment, its new bitmap of dead records. `None` if the compaction has not changed the segment.
-    marks: Vec<Option<Marks>>,
+    dead: Vec<Option<DeadRecords>>,
     pub(crate) changes: u64,
     cost: u64,
     /// The part of `cost` that is in the history.
@@ -44,12 +44,17 @@ impl Compaction {
         Self { history: history.share(), target, changes_max: sizes.compaction_changes }
     }
 
-    pub(crate) fn run(&self) -> Checked<Compacted> {
+    pub(crate) fn run(&self) -> Checked<CompactionResult> {
         let history = &self.history;
         let target = self.end()?;
-        let marks = vec![None; history.sealed.len()];
-        let mut compacted =
-            Compacted { marks, changes: 0, cost: 0, record_bytes: 0, compacted_before: target + 1 };
+        let dead = vec![None; history.sealed.len()];
+        let mut compacted = CompactionResult {
+            dead,
+            changes: 0,
+            cost: 0,
+            record_bytes: 0,
+            compacted_before: target + 1,
+        };
         let (first, mut begin) =
             history.locate(ChangeId::first_of(history.compacted_before.saturating_sub(1)))?;
         let mut replaced = Vec::new();
@@ -60,7 +65,7 @@ impl Compaction {
                     break 'changes;
                 }
                 if index % STEP == STEP - 1 {
-                    give_way();
+                    yield_cpu();
                 }
                 if part.is_dead(index) {
                     continue;
@@ -99,7 +104,7 @@ impl Compaction {
     }
 }
 
-impl Compacted {
+impl CompactionResult {
     /// Marks `versions` as dead, and empties the list. Each comes with the length of its key. They are sorted by revision first,
     /// which saves cache misses and disk seeks.
     fn mark_all(
@@ -113,7 +118,7 @@ impl Compacted {
                 history.load_slot(*ahead);
             }
             if position % STEP == STEP - 1 {
-                give_way();
+                yield_cpu();
             }
             let (number, index) = history.locate(id)?;
             let records = history.sealed[number].segment.records();
@@ -135,15 +140,18 @@ impl Compacted {
     ) -> Checked<()> {
         let part = &history.sealed[number];
         let records = part.segment.records();
-        let marks = self.marks[number].get_or_insert_with(|| {
-            let none = || Marks { bits: vec![0; records.len().div_ceil(64)], ..Marks::default() };
-            part.marks.as_deref().cloned().unwrap_or_else(none)
+        let dead = self.dead[number].get_or_insert_with(|| {
+            let none = || DeadRecords {
+                bits: vec![0; records.len().div_ceil(64)],
+                ..DeadRecords::default()
+            };
+            part.dead.as_deref().cloned().unwrap_or_else(none)
         });
-        assert!(!marks.has(index), "invariant: a version has one successor");
+        assert!(!dead.has(index), "invariant: a version has one successor");
         let bytes = records.range(index)?.len();
-        marks.bits[index / 64] |= 1 << (index % 64);
-        marks.count += 1;
-        marks.bytes += (bytes + SLOT_BYTES) as u64;
+        dead.bits[index / 64] |= 1 << (index % 64);
+        dead.count += 1;
+        dead.bytes += (bytes + SLOT_BYTES) as u64;
         self.changes += 1;
         self.cost += cost(bytes, key_bytes);
         self.record_bytes += (bytes + SLOT_BYTES) as u64;
@@ -152,12 +160,12 @@ impl Compacted {
 
     /// Applies the compaction's result to `history`, whose first segments must be those that the job has read. Returns the
     /// segments that are removed because all their records are dead.
-    pub(crate) fn install(self, history: &mut History) -> Vec<Part> {
+    pub(crate) fn install(self, history: &mut History) -> Vec<HistoryPart> {
         let parts = Arc::make_mut(&mut history.sealed);
-        assert!(self.marks.len() <= parts.len(), "invariant: no segment goes during a compaction");
-        for (part, marks) in parts.iter_mut().zip(self.marks) {
-            if let Some(marks) = marks {
-                part.marks = Some(Arc::new(marks));
+        assert!(self.dead.len() <= parts.len(), "invariant: no segment goes during a compaction");
+        for (part, dead) in parts.iter_mut().zip(self.dead) {
+            if let Some(dead) = dead {
+                part.dead = Some(Arc::new(dead));
             }
         }
         history.kept -= self.changes;

@@ -9,12 +9,12 @@ mod segment;
 
 use std::sync::Arc;
 
-pub(crate) use self::compaction::{Compacted, Compaction};
+pub(crate) use self::compaction::{Compaction, CompactionResult};
 pub use self::replaced::Replaced;
 pub(crate) use self::rewrite::{Rewrite, worth_rewriting};
 pub use self::segment::Change;
 use self::segment::{ENTRY_BYTES, FOOTER_BYTES};
-use self::segment::{Pending, SPAN_MAX};
+use self::segment::{PendingRecords, SPAN_MAX};
 pub(crate) use self::segment::{Records, SLOT_BYTES, Segment, cost};
 use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
@@ -23,7 +23,7 @@ use crate::sizes::Sizes;
 
 /// The records of a segment that compactions have removed (dead records). They take space until the segment is rewritten.
 #[derive(Clone, Default)]
-pub(crate) struct Marks {
+pub(crate) struct DeadRecords {
     /// A bit for each record of the segment, set if a compaction has removed the record.
     pub(crate) bits: Vec<u64>,
     pub(crate) count: u64,
@@ -31,7 +31,7 @@ pub(crate) struct Marks {
     pub(crate) bytes: u64,
 }
 
-impl Marks {
+impl DeadRecords {
     #[inline]
     fn has(&self, index: usize) -> bool {
         self.bits[index / 64] >> (index % 64) & 1 != 0
@@ -39,25 +39,25 @@ impl Marks {
 }
 
 #[derive(Clone)]
-pub(crate) struct Part {
+pub(crate) struct HistoryPart {
     /// A copy of the segment's first change id, so that a binary search over the segments follows no pointer.
     first: ChangeId,
     pub(crate) segment: Arc<Segment>,
-    pub(crate) marks: Option<Arc<Marks>>,
+    pub(crate) dead: Option<Arc<DeadRecords>>,
 }
 
-impl Part {
+impl HistoryPart {
     pub(crate) fn new(segment: Segment) -> Self {
-        Self { first: segment.first, segment: Arc::new(segment), marks: None }
+        Self { first: segment.first, segment: Arc::new(segment), dead: None }
     }
 
     #[inline]
     pub(crate) fn is_dead(&self, index: usize) -> bool {
-        self.marks.as_ref().is_some_and(|marks| marks.has(index))
+        self.dead.as_ref().is_some_and(|dead| dead.has(index))
     }
 
     pub(crate) fn dead_bytes(&self) -> u64 {
-        self.marks.as_ref().map_or(0, |marks| marks.bytes)
+        self.dead.as_ref().map_or(0, |dead| dead.bytes)
     }
 
     pub(crate) fn live_bytes(&self) -> u64 {
@@ -66,17 +66,17 @@ impl Part {
 
     /// The number of records that no compaction has removed.
     pub(crate) fn kept(&self) -> u64 {
-        self.segment.records().len() as u64 - self.marks.as_ref().map_or(0, |marks| marks.count)
+        self.segment.records().len() as u64 - self.dead.as_ref().map_or(0, |dead| dead.count)
     }
 }
 
 #[derive(Default)]
 pub(crate) struct History {
     /// The older segments, which new writes no longer change. Snapshots share this list, which changes rarely.
-    pub(crate) sealed: Arc<Vec<Part>>,
+    pub(crate) sealed: Arc<Vec<HistoryPart>>,
     /// The newest segments. They are small, and are joined as more come.
-    young: Vec<Part>,
-    pending: Pending,
+    young: Vec<HistoryPart>,
+    pending: PendingRecords,
     /// The number of records that no compaction has removed. `kept_bytes` is their size in the history and the index.
     pub(crate) kept: u64,
     pub(crate) kept_bytes: u64,
@@ -87,9 +87,9 @@ pub(crate) struct History {
 }
 
 impl History {
-    pub(crate) fn of(parts: Vec<Part>, kept_bytes: u64, compacted_before: u64) -> Self {
-        let kept = parts.iter().map(Part::kept).sum();
-        let records = |part: &Part| part.live_bytes().saturating_sub(FOOTER_BYTES as u64);
+    pub(crate) fn of(parts: Vec<HistoryPart>, kept_bytes: u64, compacted_before: u64) -> Self {
+        let kept = parts.iter().map(HistoryPart::kept).sum();
+        let records = |part: &HistoryPart| part.live_bytes().saturating_sub(FOOTER_BYTES as u64);
         let record_bytes = parts.iter().map(records).sum();
         let sealed = Arc::new(parts);
         Self { sealed, kept, kept_bytes, record_bytes, compacted_before, ..Self::default() }
@@ -105,19 +105,19 @@ impl History {
         assert!(self.pending.data.is_empty(), "invariant: pending records are sealed first");
         let sealed = Arc::clone(&self.sealed);
         let young = self.young.clone();
-        Self { sealed, young, pending: Pending::default(), ..*self }
+        Self { sealed, young, pending: PendingRecords::default(), ..*self }
     }
 
     /// Asserts, in debug builds, that the counter `kept` agrees with the segments. Call [`History::seal`] first.
     pub(crate) fn check_count(&self) {
         debug_assert_eq!(
-            self.parts().map(Part::kept).sum::<u64>(),
+            self.parts().map(HistoryPart::kept).sum::<u64>(),
             self.kept,
             "invariant: the segments have the records that are counted"
         );
     }
 
-    pub(crate) fn parts(&self) -> impl DoubleEndedIterator<Item = &Part> {
+    pub(crate) fn parts(&self) -> impl DoubleEndedIterator<Item = &HistoryPart> {
         self.sealed.iter().chain(&self.young)
     }
 
@@ -176,7 +176,7 @@ impl History {
         let segment = insist(Segment::open(Blob::in_memory(body)));
         debug_assert_eq!(segment.last, last, "invariant: a new segment ends with the last change");
         self.young.truncate(first);
-        self.young.push(Part::new(segment));
+        self.young.push(HistoryPart::new(segment));
         self.pending.data.clear();
         self.pending.data.shrink_to(2 * full_bytes);
         self.pending.slots.slots.clear();
@@ -193,13 +193,13 @@ impl History {
     }
 
     /// Replaces the adjacent segments `inputs` by `new`, which must have all their records that are not compacted.
-    pub(crate) fn replace(&mut self, inputs: &[Part], new: Segment) {
+    pub(crate) fn replace(&mut self, inputs: &[HistoryPart], new: Segment) {
         let first = self.sealed.partition_point(|part| part.first < inputs[0].first);
-        let new = Part::new(new);
-        let kept: u64 = inputs.iter().map(Part::kept).sum();
+        let new = HistoryPart::new(new);
+        let kept: u64 = inputs.iter().map(HistoryPart::kept).sum();
         assert_eq!(new.kept(), kept, "invariant: no record is lost");
         let old = Arc::make_mut(&mut self.sealed).splice(first..first + inputs.len(), [new]);
-        let is_same = |(old, input): (Part, &Part)| {
+        let is_same = |(old, input): (HistoryPart, &HistoryPart)| {
             Arc::ptr_eq(&old.segment, &input.segment) && old.kept() == input.kept()
         };
         assert!(old.zip(inputs).all(is_same), "invariant: one job at a time changes a segment");
@@ -207,7 +207,7 @@ impl History {
 
     /// Looks up segment `number`: (records, segment, last change id). The write buffer comes last, with `None` as its segment.
     #[inline]
-    fn get(&self, number: usize) -> Option<(Records<'_>, Option<&Part>, ChangeId)> {
+    fn get(&self, number: usize) -> Option<(Records<'_>, Option<&HistoryPart>, ChangeId)> {
         let young = number.wrapping_sub(self.sealed.len());
         match self.sealed.get(number).or_else(|| self.young.get(young)) {
             Some(part) => Some((part.segment.records(), Some(part), part.segment.last)),
@@ -221,7 +221,7 @@ impl History {
     /// The number of the segment that would have change `id`: the last one that begins at or before `id`, or else 0.
     #[inline]
     fn segment_of(&self, id: ChangeId) -> usize {
-        let begun = |parts: &[Part]| parts.partition_point(|part| part.first <= id);
+        let begun = |parts: &[HistoryPart]| parts.partition_point(|part| part.first <= id);
         let mut count = begun(&self.sealed) + begun(&self.young);
         if !self.pending.data.is_empty() && self.pending.slots.first <= id {
             count += 1;

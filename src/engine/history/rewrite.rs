@@ -2,13 +2,13 @@
 
 use std::ops::Range;
 
-use super::Part;
+use super::HistoryPart;
 use super::segment::{SPAN_MAX, Slots};
 use crate::blob::Checked;
 use crate::sizes::Sizes;
 
 pub(crate) struct Rewrite {
-    pub(crate) inputs: Vec<Part>,
+    pub(crate) inputs: Vec<HistoryPart>,
     /// The position in `inputs` of the segment that is being copied.
     input: usize,
     /// The index in that segment of the next record to copy.
@@ -19,12 +19,12 @@ pub(crate) struct Rewrite {
 }
 
 impl Rewrite {
-    pub(crate) fn new(inputs: &[Part]) -> Self {
+    pub(crate) fn new(inputs: &[HistoryPart]) -> Self {
         Self { inputs: inputs.to_vec(), input: 0, record: 0, read: 0, slots: Slots::default() }
     }
 
     /// How many leading segments of `parts` fit into one history file. At least one, unless `parts` is empty.
-    pub(crate) fn fitting(parts: &[Part], sizes: &Sizes) -> usize {
+    pub(crate) fn fitting(parts: &[HistoryPart], sizes: &Sizes) -> usize {
         let mut bytes = 0;
         let fit = parts.iter().take_while(|part| {
             bytes += part.live_bytes();
@@ -65,11 +65,11 @@ impl Rewrite {
 /// their small neighbours, or at least four small ones of a similar size. So each rewrite either frees space or doubles a
 /// segment's size, which bounds write amplification.
 pub(crate) fn worth_rewriting(
-    parts: &[Part],
+    parts: &[HistoryPart],
     sizes: &Sizes,
-    is_sparse: impl Fn(&Part) -> bool,
+    is_sparse: impl Fn(&HistoryPart) -> bool,
 ) -> Option<Range<usize>> {
-    let is_small = |part: &Part| part.live_bytes() <= sizes.file_segment_bytes / 8;
+    let is_small = |part: &HistoryPart| part.live_bytes() <= sizes.file_segment_bytes / 8;
     for first in 0..parts.len() {
         let rest = &parts[first..first + Rewrite::fitting(&parts[first..], sizes)];
         let count = rest.iter().take_while(|part| is_sparse(part) || is_small(part)).count();

@@ -6,7 +6,7 @@ use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
 use crate::damage::Damage;
 use crate::map::load_ahead;
-use crate::numbers::{Input, put_numbers, put_varint};
+use crate::numbers::{ByteReader, put_numbers, put_varint};
 
 /// Size of a slot in a segment's table of records: the revision relative to the segment's first, the change's `sub`, and the
 /// record's end offset.
@@ -54,7 +54,7 @@ impl<'a> Change<'a> {
 
     #[inline]
     pub(crate) fn decode(id: ChangeId, record: &'a [u8]) -> Option<Self> {
-        let mut input = Input(record);
+        let mut input = ByteReader(record);
         if input.u32()? != record_checksum(id, input.0) {
             return None;
         }
@@ -297,12 +297,12 @@ impl Slots {
 
 /// The history's write buffer: records that are not in a segment yet.
 #[derive(Default)]
-pub(crate) struct Pending {
+pub(crate) struct PendingRecords {
     pub(crate) data: Vec<u8>,
     pub(crate) slots: Slots,
 }
 
-impl Pending {
+impl PendingRecords {
     /// Encodes a change into the history's write buffer, and returns the encoded length in bytes.
     #[inline]
     pub(crate) fn push(&mut self, change: &Change<'_>) -> usize {

@@ -2,7 +2,7 @@
 
 use super::Index;
 use crate::change::ChangeId;
-use crate::run::{KeyBounds, Run, Sum};
+use crate::run::{KeyBounds, Run, WeightSum};
 
 /// The progress of a resumable count of keys. All its steps must read the same snapshot.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,7 +29,7 @@ impl Index {
         }
         let from = if from.is_empty() { None } else { Some(from) };
         let bounds = KeyBounds { from, to };
-        let mut sum = Sum { until, budget, done: count.done, sum: count.sum };
+        let mut sum = WeightSum { until, budget, done: count.done, sum: count.sum };
         for (number, run) in self.runs.iter().enumerate().skip(count.runs) {
             if !sum.add_run(run, bounds) {
                 let is_complete = sum.done > run.footer.root;

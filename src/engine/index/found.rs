@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::change::ChangeId;
-use crate::run::filter::Hash;
+use crate::run::filter::KeyHash;
 use crate::run::{Entry, Residence, Run, descend, newest_entries};
 
 /// The newest index entries of some keys, looked up in advance. A later write of such a key searches only the changes since then.
@@ -15,7 +15,7 @@ pub struct Found {
     pub(super) lineage: Arc<()>,
     /// These cached look-ups may lack the changes from this revision on, so the index must still be searched for those.
     pub(super) since: u64,
-    hashes: Vec<Hash>,
+    hashes: Vec<KeyHash>,
     keys: Vec<Key>,
     /// The looked-up keys, concatenated, each followed by the payload of its index entry.
     bytes: Vec<u8>,
@@ -46,7 +46,7 @@ impl fmt::Debug for Found {
 impl Found {
     /// The cached result of looking up `key`. `None` if it was not looked up.
     #[inline]
-    pub(super) fn get(&self, key: &[u8], hash: Hash) -> Option<CachedEntry<'_>> {
+    pub(super) fn get(&self, key: &[u8], hash: KeyHash) -> Option<CachedEntry<'_>> {
         let found = &self.keys[self.hashes.iter().position(|other| *other == hash)?];
         let own = &self.bytes[found.key.clone()];
         if own != key {

@@ -13,13 +13,13 @@ pub use self::count::Count;
 use self::found::CachedEntry;
 pub use self::found::Found;
 pub use self::keys::{Cursor, Direction, Keys};
-pub(crate) use self::writer::{Merges, tier};
+pub(crate) use self::writer::{MemoryMerges, tier};
 use crate::change::ChangeId;
-use crate::run::filter::Hash;
-use crate::run::{Entry, Node, Residence, Run};
+use crate::run::filter::KeyHash;
+use crate::run::{Entry, Residence, Run, RunNode};
 
 /// The compacted revision for merging tables without history, such as leases: each key keeps only its newest entry.
-pub(crate) const ALL_FOLDED: u64 = u64::MAX;
+pub(crate) const ALL_COMPACTED: u64 = u64::MAX;
 
 #[derive(Default)]
 pub(crate) struct Index {
@@ -45,9 +45,10 @@ impl Index {
     }
 
     /// Caches `found`, key look-ups that were done in advance. Discards them if they are from another index, or older than the
-    /// compacted revision `folded`: a key may have been deleted since, and a merge may have dropped its tombstone.
-    pub(crate) fn adopt(&mut self, found: Found, folded: u64) {
-        let is_valid = Arc::ptr_eq(&found.lineage, &self.lineage) && folded <= found.since;
+    /// revision `compacted_before`: a key may have been deleted since, and a merge may have dropped its tombstone.
+    pub(crate) fn cache_look_ups(&mut self, found: Found, compacted_before: u64) {
+        let is_valid =
+            Arc::ptr_eq(&found.lineage, &self.lineage) && compacted_before <= found.since;
         self.found = if is_valid { Some(found) } else { None };
     }
 
@@ -74,8 +75,8 @@ impl Index {
         );
     }
 
-    fn pending(&self) -> Node<'_> {
-        Node::of(&self.slots, &self.cells)
+    fn pending(&self) -> RunNode<'_> {
+        RunNode::of(&self.slots, &self.cells)
     }
 
     /// The number of the index's sorted runs that are in files, and not only in memory.
@@ -103,7 +104,7 @@ impl Index {
     /// The newest entry of `key` in the runs, at or before the change `until`. A cached look-up spares the search of older runs.
     #[inline]
     fn find_in_runs(&self, key: &[u8], until: ChangeId) -> Option<Entry<'_>> {
-        let hash = Hash::of(key);
+        let hash = KeyHash::of(key);
         let cached = match &self.found {
             Some(found) if until == ChangeId::MAX => found.get(key, hash).unwrap_or_default(),
             _ => CachedEntry::default(),
@@ -117,7 +118,7 @@ impl Index {
     #[inline]
     pub(crate) fn load_filters(&self, key: &[u8]) {
         if self.found.is_none() {
-            let hash = Hash::of(key);
+            let hash = KeyHash::of(key);
             for run in self.runs.iter().rev() {
                 run.load_filter(hash);
             }

@@ -35,14 +35,14 @@ pub(crate) fn tier(sizes: impl DoubleEndedIterator<Item = u64>) -> usize {
 
 /// The state of the incremental merges of an index's in-memory runs.
 #[derive(Default)]
-pub(crate) struct Merges {
+pub(crate) struct MemoryMerges {
     /// The unfinished merges, oldest first, each with its output so far.
     merges: Vec<(Merge, Vec<u8>)>,
     /// The newest index run that a checkpoint in progress writes to disk. Only newer runs may be merged in memory meanwhile.
     frozen: Option<Arc<Run>>,
 }
 
-impl Merges {
+impl MemoryMerges {
     /// Reserves the current runs of `index` for a checkpoint: drops their unfinished merges, and starts no new ones.
     pub(crate) fn freeze(&mut self, index: &Index) {
         debug_assert!(index.slots.is_empty(), "invariant: a checkpoint leaves out no entry");
@@ -76,8 +76,8 @@ impl Index {
     }
 
     /// Turns the index's write buffer into a sorted run, and advances the unfinished merges of runs. Of a key's changes before
-    /// the revision `folded`, a merge keeps at most the newest.
-    pub(crate) fn seal(&mut self, merges: &mut Merges, folded: u64, sizes: &Sizes) {
+    /// the revision `compacted_before`, a merge keeps at most the newest.
+    pub(crate) fn seal(&mut self, merges: &mut MemoryMerges, compacted_before: u64, sizes: &Sizes) {
         if self.slots.is_empty() {
             return;
         }
@@ -97,7 +97,8 @@ impl Index {
         let first = self.runs.len() - tier(run_bytes.chain([pending])).saturating_sub(1);
         let bytes: u64 = self.runs[first..].iter().map(|run| run.blob.size()).sum();
         let now = if bytes <= sizes.merge_at_once_bytes { first } else { self.runs.len() };
-        let run = in_memory(insist(Merge::at_once(&self.runs[now..], self.pending(), folded)));
+        let run =
+            in_memory(insist(Merge::at_once(&self.runs[now..], self.pending(), compacted_before)));
         self.runs.truncate(now);
         if !run.is_empty() {
             self.runs.push(Arc::new(run));
@@ -106,7 +107,7 @@ impl Index {
         self.cells.clear();
         self.cells.shrink_to(2 * PENDING_BYTES_MAX);
         if now > first {
-            let merge = Merge::new(self.runs[first..].to_vec(), folded, true);
+            let merge = Merge::new(self.runs[first..].to_vec(), compacted_before, true);
             merges.merges.push((merge, Vec::with_capacity((bytes + pending) as usize)));
         }
     }

@@ -1,12 +1,12 @@
 //! Builds a run from sorted entries. The same entries give the same bytes.
 
-use super::filter::{self, Hash};
+use super::filter::{self, KeyHash};
 use super::node::{BRANCH_BYTES, NodeBuilder, common_bytes};
 use super::{Child, Entry, Footer};
 use crate::blob::PAGE_BYTES;
 use crate::change::ChangeId;
 use crate::map::load_ahead;
-use crate::numbers::{Input, put_numbers};
+use crate::numbers::{ByteReader, put_numbers};
 
 /// A leaf is ended early and padded if at most this many bytes of its page are left.
 const PADDING_MAX: usize = 256;
@@ -30,7 +30,7 @@ impl Default for Level {
     }
 }
 
-pub(super) struct Builder {
+pub(super) struct RunBuilder {
     /// The unfinished node of each level, the leaf first.
     levels: Vec<Level>,
     /// The last key of the previous leaf. `None` while the first leaf is built.
@@ -38,16 +38,20 @@ pub(super) struct Builder {
     filter: Vec<u8>,
     /// Hashes of the current leaf's keys. They are added to the Bloom filter only when the leaf is complete, which gives the CPU
     /// time to prefetch the filter's cache lines.
-    hashes: Vec<Hash>,
+    hashes: Vec<KeyHash>,
     footer: Footer,
 }
 
-impl Builder {
-    pub(super) fn new(filter_bytes: usize, folded: u64) -> Self {
+impl RunBuilder {
+    pub(super) fn new(filter_bytes: usize, compacted_before: u64) -> Self {
         let oldest = u64::MAX;
         let filter = vec![0; filter_bytes];
-        let footer =
-            Footer { oldest, folded, filter_bytes: filter_bytes as u64, ..Footer::default() };
+        let footer = Footer {
+            oldest,
+            compacted_before,
+            filter_bytes: filter_bytes as u64,
+            ..Footer::default()
+        };
         Self { levels: vec![Level::default()], last_key: None, filter, hashes: Vec::new(), footer }
     }
 
@@ -70,7 +74,7 @@ impl Builder {
             sums.newest = sums.newest.max(revision);
         }
         if !self.filter.is_empty() {
-            let hash = Hash::of(entry.key);
+            let hash = KeyHash::of(entry.key);
             load_ahead(&self.filter[hash.block(self.filter.len())..], 1);
             self.hashes.push(hash);
         }
@@ -128,7 +132,8 @@ impl Builder {
         while self.footer.entries > 0 {
             let node = &self.levels[level].node;
             if level > 0 && level + 1 == self.levels.len() && node.len() == 1 {
-                self.footer.root = Input(node.entry(0).payload).u64().expect("it was encoded here");
+                self.footer.root =
+                    ByteReader(node.entry(0).payload).u64().expect("it was encoded here");
                 self.footer.height = level as u64 - 1;
                 break;
             }

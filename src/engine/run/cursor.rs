@@ -1,6 +1,6 @@
 //! Reads the entries of a run in their order.
 
-use super::{Entry, Node, Run};
+use super::{Entry, Run, RunNode};
 use crate::change::ChangeId;
 
 /// The cursor steps over at most this many entries of one key. For more, a seek from the root is cheaper.
@@ -9,7 +9,7 @@ const STEPS_BEFORE_SEEK: usize = 8;
 pub(crate) struct RunCursor<'a> {
     /// The run that the cursor reads. `None` if it reads a single leaf outside any run, such as the index's write buffer.
     pub(crate) run: Option<&'a Run>,
-    leaf: Node<'a>,
+    leaf: RunNode<'a>,
     index: usize,
     /// The byte offset, in the run, of the node that follows the cursor's current leaf.
     next: usize,
@@ -20,11 +20,11 @@ pub(crate) struct RunCursor<'a> {
 impl<'a> RunCursor<'a> {
     #[inline]
     pub(crate) fn new(run: &'a Run) -> Self {
-        Self { run: Some(run), ..Self::of_leaf(Node::default()) }
+        Self { run: Some(run), ..Self::of_leaf(RunNode::default()) }
     }
 
     #[inline]
-    pub(crate) fn of_leaf(leaf: Node<'a>) -> Self {
+    pub(crate) fn of_leaf(leaf: RunNode<'a>) -> Self {
         Self { run: None, leaf, index: 0, next: 0, entry: None }
     }
 
@@ -42,7 +42,8 @@ impl<'a> RunCursor<'a> {
 
     /// Moves to the newest index entry of the greatest key below `key`. If `key` is `None`, of the run's greatest key.
     pub(crate) fn seek_before(&mut self, key: Option<&[u8]>) {
-        let before = |node: &Node<'_>| key.map_or(node.len(), |it| node.before(it, ChangeId::MAX));
+        let before =
+            |node: &RunNode<'_>| key.map_or(node.len(), |it| node.before(it, ChangeId::MAX));
         self.entry = match self.run {
             Some(run) => run.last_where(before),
             None => before(&self.leaf).checked_sub(1).map(|index| self.leaf.entry(index)),

@@ -17,9 +17,9 @@ const MULTIPLIERS: [u32; 8] = [
 
 /// The hash of a key, which selects the key's block and bits in a Bloom filter.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Hash(u64);
+pub(crate) struct KeyHash(u64);
 
-impl Hash {
+impl KeyHash {
     #[inline]
     pub(crate) fn of(key: &[u8]) -> Self {
         Self(twox_hash::XxHash3_64::oneshot(key))

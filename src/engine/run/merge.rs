@@ -1,12 +1,12 @@
 //! Merges adjacent runs into one, in steps.
 //!
-//! Of a key's changes before the revision `folded`, only the newest can still be read. It takes the place of all of them, with
+//! Of a key's changes below the revision `compacted_before`, only the newest can still be read. It replaces all of them, with
 //! the sum of their weights. If the key was live neither before nor after them, nothing stays.
 
 use std::sync::Arc;
 
-use super::build::Builder;
-use super::{Entry, Node, Run, filter, total_bytes, total_entries};
+use super::build::RunBuilder;
+use super::{Entry, Run, RunNode, filter, total_bytes, total_entries};
 use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
 
@@ -15,15 +15,15 @@ pub(crate) struct Merge {
     pub(crate) inputs: Vec<Arc<Run>>,
     /// Where the merge resumes in each input run: the byte offset of a node, and the index of the next entry in that node.
     places: Vec<(usize, usize)>,
-    builder: Builder,
-    folded: u64,
+    builder: RunBuilder,
+    compacted_before: u64,
 }
 
 /// A sequential reader of the index entries of one input run of a merge. It checks the run for damage as it reads.
 struct Scan<'a> {
     /// The run that is read. `None` if the input is a single leaf of new index entries that are in no run yet.
     run: Option<&'a Run>,
-    node: Node<'a>,
+    node: RunNode<'a>,
     offset: usize,
     next: usize,
     index: usize,
@@ -34,7 +34,7 @@ struct Scan<'a> {
 impl<'a> Scan<'a> {
     /// Begins at entry `index` of the first leaf at or after the byte `offset`.
     fn at(run: &'a Run, offset: usize, index: usize) -> Checked<Self> {
-        let node = Node::default();
+        let node = RunNode::default();
         let mut scan = Self { run: Some(run), node, offset, next: offset, index, cell: None };
         scan.next_leaf(index)?;
         scan.load()?;
@@ -42,7 +42,7 @@ impl<'a> Scan<'a> {
     }
 
     fn next_leaf(&mut self, index: usize) -> Checked<()> {
-        self.node = Node::default();
+        self.node = RunNode::default();
         self.offset = self.next;
         self.index = index;
         let Some(run) = self.run else { return Ok(()) };
@@ -85,10 +85,10 @@ impl<'a> Scan<'a> {
 impl Merge {
     /// Begins a merge of `inputs`. `has_filter` gives the new run a Bloom filter. The index's oldest run needs none, since nearly
     /// all look-ups that reach it find their key.
-    pub(crate) fn new(inputs: Vec<Arc<Run>>, folded: u64, has_filter: bool) -> Self {
+    pub(crate) fn new(inputs: Vec<Arc<Run>>, compacted_before: u64, has_filter: bool) -> Self {
         let filter_bytes = if has_filter { filter::bytes_for(total_entries(&inputs)) } else { 0 };
-        let builder = Builder::new(filter_bytes, folded);
-        Self { places: vec![(0, 0); inputs.len()], inputs, builder, folded }
+        let builder = RunBuilder::new(filter_bytes, compacted_before);
+        Self { places: vec![(0, 0); inputs.len()], inputs, builder, compacted_before }
     }
 
     /// Merges about `bytes` of input entries, and appends the new run's next bytes to `out`. True once the merge is complete.
@@ -96,21 +96,25 @@ impl Merge {
         let inputs = self.inputs.iter().zip(&self.places);
         let scans = inputs.map(|(run, &(offset, index))| Scan::at(run, offset, index));
         let mut scans = scans.collect::<Checked<Vec<_>>>()?;
-        let is_complete = merge(&mut scans, self.folded, bytes, &mut self.builder, out)?;
+        let is_complete = merge(&mut scans, self.compacted_before, bytes, &mut self.builder, out)?;
         self.places = scans.iter().map(|scan| (scan.offset, scan.index)).collect();
         Ok(is_complete)
     }
 
     /// Merges `runs` and the newer entries of `leaf` in one step. Returns the bytes of the new run.
-    pub(crate) fn at_once(runs: &[Arc<Run>], leaf: Node<'_>, folded: u64) -> Checked<Vec<u8>> {
+    pub(crate) fn at_once(
+        runs: &[Arc<Run>],
+        leaf: RunNode<'_>,
+        compacted_before: u64,
+    ) -> Checked<Vec<u8>> {
         let mut scans = runs.iter().map(|run| Scan::at(run, 0, 0)).collect::<Checked<Vec<_>>>()?;
         let mut scan = Scan { run: None, node: leaf, offset: 0, next: 0, index: 0, cell: None };
         scan.load()?;
         scans.push(scan);
         let entries = total_entries(runs) + leaf.len() as u64;
-        let mut builder = Builder::new(filter::bytes_for(entries), folded);
+        let mut builder = RunBuilder::new(filter::bytes_for(entries), compacted_before);
         let mut out = Vec::with_capacity(total_bytes(runs) as usize + 64 * leaf.len() + 256);
-        merge(&mut scans, folded, usize::MAX, &mut builder, &mut out)?;
+        merge(&mut scans, compacted_before, usize::MAX, &mut builder, &mut out)?;
         Ok(out)
     }
 }
@@ -148,9 +152,9 @@ impl<'a> Order<'a> {
 
 fn merge(
     scans: &mut [Scan<'_>],
-    folded: u64,
+    compacted_before: u64,
     mut bytes: usize,
-    builder: &mut Builder,
+    builder: &mut RunBuilder,
     out: &mut Vec<u8>,
 ) -> Checked<bool> {
     let mut order = Order(Vec::with_capacity(scans.len()));
@@ -162,7 +166,7 @@ fn merge(
     {
         let was_live = entry.was_live;
         bytes = bytes.saturating_sub(cell.len());
-        if entry.id.revision < folded {
+        if entry.id.revision < compacted_before {
             while order.0.last().is_some_and(|(key, _)| *key == entry.key)
                 && let Some((older, cell)) = order.take(scans)?
             {
@@ -186,7 +190,8 @@ fn merge(
 impl Run {
     /// Verifies the whole run: its entries must be sorted, and encoding them again must give the same bytes.
     pub(crate) fn check(&self) -> Checked<()> {
-        let mut builder = Builder::new(self.footer.filter_bytes as usize, self.footer.folded);
+        let mut builder =
+            RunBuilder::new(self.footer.filter_bytes as usize, self.footer.compacted_before);
         let mut scan = Scan::at(self, 0, 0)?;
         let mut out = Vec::new();
         let mut offset = 0;

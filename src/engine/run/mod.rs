@@ -11,17 +11,17 @@ mod sum;
 use std::sync::Arc;
 
 pub(crate) use self::cursor::RunCursor;
-use self::filter::Hash;
+use self::filter::KeyHash;
 pub(crate) use self::merge::Merge;
 pub use self::node::Entry;
-pub(crate) use self::node::Node;
+pub(crate) use self::node::RunNode;
 pub use self::prefetch::Residence;
 pub(crate) use self::prefetch::{descend, newest_entries};
-pub(crate) use self::sum::{KeyBounds, Sum};
+pub(crate) use self::sum::{KeyBounds, WeightSum};
 use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
 use crate::damage::insist;
-use crate::numbers::{Input, put_numbers};
+use crate::numbers::{ByteReader, put_numbers};
 
 const FOOTER_BYTES: usize = 10 * 8;
 
@@ -35,7 +35,7 @@ pub(crate) struct Footer {
     pub(crate) oldest: u64,
     pub(crate) newest: u64,
     /// The revision below which this run is compacted: of the earlier changes, it keeps only the newest of each key.
-    pub(crate) folded: u64,
+    pub(crate) compacted_before: u64,
     pub(crate) root: u64,
     /// The number of B-tree levels above the leaves.
     pub(crate) height: u64,
@@ -48,14 +48,15 @@ pub(crate) struct Footer {
 
 impl Footer {
     fn encode(&self, out: &mut Vec<u8>) {
-        let Self { entries, oldest, newest, folded, root, height, end, .. } = *self;
-        let numbers = [entries, self.weight.cast_unsigned(), oldest, newest, folded, root, height];
+        let Self { entries, oldest, newest, compacted_before, root, height, end, .. } = *self;
+        let numbers =
+            [entries, self.weight.cast_unsigned(), oldest, newest, compacted_before, root, height];
         put_numbers(out, &numbers);
         put_numbers(out, &[end, self.filter_bytes, self.weighted]);
     }
 
-    fn decode(mut input: Input<'_>) -> Option<Self> {
-        let [entries, weight, oldest, newest, folded, root, height] = input.numbers()?;
+    fn decode(mut input: ByteReader<'_>) -> Option<Self> {
+        let [entries, weight, oldest, newest, compacted_before, root, height] = input.numbers()?;
         let [end, filter_bytes, weighted] = input.numbers()?;
         let weight = weight.cast_signed();
         Some(Self {
@@ -63,7 +64,7 @@ impl Footer {
             weight,
             oldest,
             newest,
-            folded,
+            compacted_before,
             root,
             height,
             end,
@@ -88,8 +89,8 @@ impl Child {
     const EMPTY: Self = Self { offset: 0, through: 0, oldest: u64::MAX, newest: 0 };
 
     #[inline]
-    fn of(branch: &Node<'_>, index: usize) -> Self {
-        let numbers = Input(branch.entry(index).payload).numbers();
+    fn of(branch: &RunNode<'_>, index: usize) -> Self {
+        let numbers = ByteReader(branch.entry(index).payload).numbers();
         let [offset, through, oldest, newest] = numbers.unwrap_or_else(|| branch.damaged());
         Self { offset, through: through.cast_signed(), oldest, newest }
     }
@@ -138,15 +139,15 @@ impl Run {
         &'a self,
         offset: usize,
         get: impl Fn(&'a Blob, std::ops::Range<usize>) -> Checked<&'a [u8]>,
-    ) -> Checked<(Node<'a>, usize)> {
+    ) -> Checked<(RunNode<'a>, usize)> {
         // Read the node's length without verifying the checksum: the whole node, with its header, is verified next.
-        let length = Node::length(self.blob.unverified(offset..offset + node::HEADER_BYTES)?);
-        let node = Node::parse(Some(&self.blob), get(&self.blob, offset..offset + length)?);
+        let length = RunNode::length(self.blob.unverified(offset..offset + node::HEADER_BYTES)?);
+        let node = RunNode::parse(Some(&self.blob), get(&self.blob, offset..offset + length)?);
         Ok((node.ok_or_else(|| self.blob.damage(offset, "an invalid node"))?, offset + length))
     }
 
     #[inline]
-    fn node(&self, offset: usize) -> (Node<'_>, usize) {
+    fn node(&self, offset: usize) -> (RunNode<'_>, usize) {
         insist(self.try_node(offset, Blob::get))
     }
 
@@ -163,14 +164,14 @@ impl Run {
 
     /// The byte offset in this run of the Bloom filter block for the key with `hash`.
     #[inline]
-    fn filter_block(&self, hash: Hash) -> usize {
+    fn filter_block(&self, hash: KeyHash) -> usize {
         let bytes = self.footer.filter_bytes as usize;
         self.blob.len() - FOOTER_BYTES - bytes + hash.block(bytes)
     }
 
     /// Tests a key's hash against the run's filter. If false, the run certainly has no entry of that key.
     #[inline]
-    pub(crate) fn may_have(&self, hash: Hash) -> bool {
+    pub(crate) fn may_have(&self, hash: KeyHash) -> bool {
         let block = self.filter_block(hash);
         self.footer.filter_bytes == 0
             || hash.is_in(insist(self.blob.get(block..block + filter::BLOCK_BYTES)))
@@ -179,7 +180,7 @@ impl Run {
     /// The run's last entry before a search bound. `count` returns how many of a B-tree node's cells are before that bound.
     pub(crate) fn last_where(
         &self,
-        mut count: impl FnMut(&Node<'_>) -> usize,
+        mut count: impl FnMut(&RunNode<'_>) -> usize,
     ) -> Option<Entry<'_>> {
         self.last_below(self.footer.root as usize, &mut count)
     }
@@ -187,7 +188,7 @@ impl Run {
     fn last_below(
         &self,
         offset: usize,
-        count: &mut impl FnMut(&Node<'_>) -> usize,
+        count: &mut impl FnMut(&RunNode<'_>) -> usize,
     ) -> Option<Entry<'_>> {
         let (node, _) = self.node(offset);
         let mut accepted = (0..count(&node)).rev();

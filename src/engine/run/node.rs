@@ -6,7 +6,7 @@ use std::ops::Range;
 use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::map::load_ahead;
-use crate::numbers::{Input, put_varint};
+use crate::numbers::{ByteReader, put_varint};
 
 /// A branch node is complete once it has reached this size and has at least two children.
 pub(super) const BRANCH_BYTES: usize = 4096;
@@ -57,7 +57,7 @@ impl<'a> Entry<'a> {
     }
 
     #[inline(always)]
-    fn decode(input: &mut Input<'a>) -> Option<Self> {
+    fn decode(input: &mut ByteReader<'a>) -> Option<Self> {
         let tag = input.varint()?;
         let key_bytes = input.varint()?;
         let key = input.bytes(key_bytes)?;
@@ -70,7 +70,7 @@ impl<'a> Entry<'a> {
 
 /// A leaf or branch of the B-tree: encoded entries (cells), and their offsets in sorted order (slots).
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Node<'a> {
+pub(crate) struct RunNode<'a> {
     slots: &'a [[u8; SLOT_BYTES]],
     cells: &'a [u8],
     flags: u8,
@@ -80,11 +80,11 @@ pub(crate) struct Node<'a> {
     blob: Option<&'a Blob>,
 }
 
-impl<'a> Node<'a> {
+impl<'a> RunNode<'a> {
     /// The length of the node that begins with `header`.
     #[inline]
     pub(super) fn length(header: &[u8]) -> usize {
-        Input(header).u32().unwrap_or(0) as usize
+        ByteReader(header).u32().unwrap_or(0) as usize
     }
 
     #[inline]
@@ -123,7 +123,7 @@ impl<'a> Node<'a> {
     #[inline(always)]
     pub(super) fn try_cell(&self, index: usize) -> Option<(Entry<'a>, &'a [u8])> {
         let bytes = self.cells.get(self.offset(index)..)?;
-        let mut rest = Input(bytes);
+        let mut rest = ByteReader(bytes);
         Some((Entry::decode(&mut rest)?, &bytes[..bytes.len() - rest.0.len()]))
     }
 
@@ -258,13 +258,13 @@ impl NodeBuilder {
     }
 
     pub(super) fn entry(&self, index: usize) -> Entry<'_> {
-        let cell = Entry::decode(&mut Input(&self.cells[self.offsets[index] as usize..]));
+        let cell = Entry::decode(&mut ByteReader(&self.cells[self.offsets[index] as usize..]));
         cell.expect("invariant: the cell was encoded here")
     }
 
     #[inline]
     fn key(&self, offset: u32) -> &[u8] {
-        let mut input = Input(&self.cells[offset as usize..]);
+        let mut input = ByteReader(&self.cells[offset as usize..]);
         let key = input.varint().and(input.varint()).and_then(|bytes| input.bytes(bytes));
         key.expect("invariant: the cell was encoded here")
     }
@@ -304,6 +304,6 @@ mod tests {
         // The length of the key.
         bytes[3 + HEADER_BYTES + SLOT_BYTES + 1] ^= 64;
         let blob = Blob::in_memory(bytes);
-        Node::parse(Some(&blob), &blob.all()[3..]).unwrap().entry(0);
+        RunNode::parse(Some(&blob), &blob.all()[3..]).unwrap().entry(0);
     }
 }

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use urd_wal::disk::ring;
 
 use super::build::leaf_end;
-use super::filter::Hash;
+use super::filter::KeyHash;
 use super::node::BRANCH_BYTES;
-use super::{Child, Entry, Node, Run};
+use super::{Child, Entry, Run, RunNode};
 use crate::blob::PAGE_BYTES;
 use crate::change::ChangeId;
-use crate::map::{Read, load_ahead};
+use crate::map::{DirectRead, load_ahead};
 
 /// Bloom filters of runs below this size are not prefetched: they are in the CPU's cache anyway.
 const RUN_BYTES_MIN: usize = 256 << 10;
@@ -47,7 +47,7 @@ impl Residence {
 /// One key's descent from the root of a run to a leaf.
 pub(crate) struct Descent<'r, 'k> {
     pub(crate) key: &'k [u8],
-    pub(crate) hash: Hash,
+    pub(crate) hash: KeyHash,
     /// The index runs, oldest first, up to the newest one that may have the key by its Bloom filter. That one is searched first.
     runs: &'r [Arc<Run>],
     offset: usize,
@@ -83,7 +83,7 @@ impl<'r> Descent<'r, '_> {
 
     /// Prepares an `O_DIRECT` read of the key's index leaf. `None` if the leaf is in the page cache. Also `None` for one in
     /// `ADMITTED_ONE_OF` uncached leaves, which is read into the page cache instead.
-    fn read_if_missing(&self) -> Option<Read<'r>> {
+    fn read_if_missing(&self) -> Option<DirectRead<'r>> {
         let blob = &self.runs.last()?.blob;
         let leaf = self.offset..leaf_end(self.offset);
         let read = blob.read_if_missing(&leaf)?;
@@ -96,7 +96,7 @@ impl<'r> Descent<'r, '_> {
     }
 
     /// Parses an index leaf from a copy of its pages. `None` if that is short or damaged: then the mapped file is read.
-    fn leaf_in<'c>(&self, copy: &'c [u8]) -> Option<Node<'c>> {
+    fn leaf_in<'c>(&self, copy: &'c [u8]) -> Option<RunNode<'c>> {
         let blob = &self.runs.last()?.blob;
         let skipped = self.offset % PAGE_BYTES;
         let mut pages = (self.offset - skipped..).step_by(PAGE_BYTES).zip(copy.chunks(PAGE_BYTES));
@@ -104,7 +104,7 @@ impl<'r> Descent<'r, '_> {
             return None;
         }
         let leaf = &copy[skipped..];
-        Node::parse(None, leaf.get(..Node::length(leaf))?)
+        RunNode::parse(None, leaf.get(..RunNode::length(leaf))?)
     }
 
     /// The looked-up key's newest index entry, if it has one. `copy` has the pages of its leaf, if `O_DIRECT` has read them.
@@ -134,7 +134,7 @@ pub(crate) fn descend<'r, 'k>(
     keys: impl Iterator<Item = &'k [u8]>,
     from: Residence,
 ) -> Vec<Descent<'r, 'k>> {
-    let begin = |key| Descent { key, hash: Hash::of(key), runs: &[], offset: 0, height: 0 };
+    let begin = |key| Descent { key, hash: KeyHash::of(key), runs: &[], offset: 0, height: 0 };
     let mut descents = Vec::with_capacity(32);
     descents.extend(keys.map(begin));
     let mut open: Vec<&mut Descent<'r, 'k>> = descents.iter_mut().collect();
@@ -199,7 +199,7 @@ impl Run {
     }
 
     #[inline]
-    pub(crate) fn load_filter(&self, hash: Hash) {
+    pub(crate) fn load_filter(&self, hash: KeyHash) {
         load_ahead(self.blob.all().get(self.filter_block(hash)..).unwrap_or_default(), 1);
     }
 

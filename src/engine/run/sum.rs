@@ -3,11 +3,11 @@
 //! A branch has the sum below each cell, and the revisions of the entries that make it up. So only those subtrees are read in
 //! which the range ends, or which have creations or deletions from both before and after the change.
 
-use super::{Child, Node, Run};
+use super::{Child, Run, RunNode};
 use crate::change::ChangeId;
 
 /// A resumable sum of the creations minus the deletions of keys in one run.
-pub(crate) struct Sum<'a> {
+pub(crate) struct WeightSum<'a> {
     pub(crate) until: ChangeId,
     /// How many more index entries this call may read to count keys. At 0 it returns, and a later call resumes the counting.
     pub(crate) budget: &'a mut usize,
@@ -23,7 +23,7 @@ pub(crate) struct KeyBounds<'a> {
     pub(crate) to: Option<&'a [u8]>,
 }
 
-impl Sum<'_> {
+impl WeightSum<'_> {
     /// Adds the keys that `run` creates within `bounds` to `sum`, minus those it deletes. False if `budget` ran out first.
     pub(crate) fn add_run(&mut self, run: &Run, bounds: KeyBounds<'_>) -> bool {
         let footer = &run.footer;
@@ -33,7 +33,7 @@ impl Sum<'_> {
         self.add_node(run, footer.root, bounds)
     }
 
-    pub(crate) fn add_leaf(&mut self, leaf: &Node<'_>, bounds: KeyBounds<'_>) {
+    pub(crate) fn add_leaf(&mut self, leaf: &RunNode<'_>, bounds: KeyBounds<'_>) {
         let KeyBounds { from, to } = bounds;
         let first = from.map_or(0, |from| leaf.before(from, ChangeId::MAX));
         let end = to.map_or(leaf.len(), |to| leaf.before(to, ChangeId::MAX));

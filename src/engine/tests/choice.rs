@@ -12,8 +12,8 @@ use self::Given::{
 use super::small_engine;
 use crate::choice::NextJob::{self, Checkpoint, CommitDefragmentation, Idle, Wait};
 use crate::choice::choose;
-use crate::output::Role;
-use crate::plan::{Defragmentation, Plan, Running};
+use crate::output::FileRole;
+use crate::plan::{Defragmentation, JobPlan, RunningJob};
 use crate::{ChangeId, Engine, Kind, Reader, Wanted};
 
 /// One fact about the engine's jobs, or about what its caller allows.
@@ -34,14 +34,21 @@ const FLUSH: Given = Defragmenting(Defragmentation::Flush { after: 0 });
 const COPY: Given = Defragmenting(Defragmentation::Copy { before: u64::MAX });
 const COMMIT: Given = Defragmenting(Defragmentation::Commit { after: 0 });
 
-fn running(kind: Kind) -> Running {
+fn running(kind: Kind) -> RunningJob {
     let is_canceled = Arc::default();
-    Running { number: 0, kind, runs: Vec::new(), role: Role::History, is_canceled, is_stale: false }
+    RunningJob {
+        number: 0,
+        kind,
+        runs: Vec::new(),
+        role: FileRole::History,
+        is_canceled,
+        is_stale: false,
+    }
 }
 
 fn check(data: &Reader, table: &[(&[Given], NextJob)]) {
     for (facts, expected) in table {
-        let mut plan = Plan::default();
+        let mut plan = JobPlan::default();
         let mut allowed = Wanted::default();
         for fact in *facts {
             match *fact {
@@ -54,7 +61,11 @@ fn check(data: &Reader, table: &[(&[Given], NextJob)]) {
                 Runs(kind) => plan.running.push(running(kind)),
                 MergingKeys(count) => {
                     let runs = data.keys.runs[..count].to_vec();
-                    plan.running.push(Running { runs, role: Role::Keys, ..running(Kind::Merge) });
+                    plan.running.push(RunningJob {
+                        runs,
+                        role: FileRole::Keys,
+                        ..running(Kind::Merge)
+                    });
                 }
             }
         }
@@ -84,7 +95,7 @@ fn compact(until: u64) -> NextJob {
 }
 
 fn merge_keys(runs: std::ops::Range<usize>) -> NextJob {
-    NextJob::Merge { role: Role::Keys, runs }
+    NextJob::Merge { role: FileRole::Keys, runs }
 }
 
 #[test]

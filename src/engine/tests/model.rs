@@ -59,7 +59,7 @@ impl Model {
             let id = ChangeId { revision: self.revision, sub };
             let key = key(random, keys);
             let versions = self.keys.entry(key.clone()).or_default();
-            let (place, newest) = engine.place(&key);
+            let (point, newest) = engine.place(&key);
             let expected = versions.last().filter(|(_, value)| value.is_some());
             assert_eq!(newest.map(|entry| entry.id), expected.map(|(id, _)| *id));
             if versions
@@ -70,8 +70,8 @@ impl Model {
             }
             let value = if random.u8(..3) > 0 { Some(value(random)) } else { None };
             match &value {
-                Some(value) => engine.put(place, id, &key, head(value), value),
-                None => engine.delete(place, id, &key),
+                Some(value) => engine.put(point, id, &key, head(value), value),
+                None => engine.delete(point, id, &key),
             }
             versions.push((id, value));
         }

@@ -14,10 +14,10 @@ fn key(number: u64) -> Vec<u8> {
 fn write(engine: &mut Engine, revision: &mut u64, key: &[u8], value: Option<&[u8]>) {
     *revision += 1;
     let id = ChangeId::first_of(*revision);
-    let (place, _) = engine.place(key);
+    let (point, _) = engine.place(key);
     match value {
-        Some(value) => engine.put(place, id, key, b"head", value),
-        None => engine.delete(place, id, key),
+        Some(value) => engine.put(point, id, key, b"head", value),
+        None => engine.delete(point, id, key),
     }
 }
 
