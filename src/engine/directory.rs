@@ -9,19 +9,15 @@ use thiserror::Error;
 use urd_base::version::NEWER;
 use urd_wal::disk::{Disk, File, ReadDisk};
 
-use crate::blob::{Blob, Checked, PAGE_BYTES, Storage};
+use crate::blob::{Blob, BlobStorage, Checked, PAGE_BYTES};
 use crate::damage::{Damage, REMEDY};
 use crate::manifest::{self, FORMAT, Manifest};
-use crate::map::Map;
-use crate::output::{Output, Role};
+use crate::map::MappedFile;
+use crate::output::{FileRole, OutputFile};
+use crate::sizes::Sizes;
 
 /// The name of the manifest.
 pub const CHECKPOINT_FILE: &str = "checkpoint";
-/// Bytes of a new file that are written and flushed at a time, so that a raft log write never queues behind more at the disk. 2
-/// MiB is also a huge page: the page cache can keep each write as one, which reduces TLB misses when the file is read.
-const PIECE_BYTES: usize = if cfg!(test) { PAGE_BYTES } else { 2 << 20 };
-/// Calls of `Output::next_piece` between two checks whether writing a file was cancelled. Together they read about 32 MiB.
-const STEPS_AT_ONCE: usize = if cfg!(test) { 2 } else { 512 };
 
 #[derive(Debug, Error)]
 pub enum Failure {
@@ -58,10 +54,10 @@ impl Failure {
 }
 
 /// Parses the name of a data file into its kind (history, keys or tables) and its number. `None` for any other file.
-pub(crate) fn parse(name: &str) -> Option<(Role, u64)> {
+pub(crate) fn parse(name: &str) -> Option<(FileRole, u64)> {
     let number =
         u64::from_str_radix(name.get(..16)?, 16).ok().filter(|number| *number < 1 << 63)?;
-    Role::ALL.into_iter().find(|role| role.file_name(number) == name).map(|role| (role, number))
+    FileRole::ALL.into_iter().find(|role| role.file_name(number) == name).map(|role| (role, number))
 }
 
 pub(crate) fn file_number(name: &str) -> Option<u64> {
@@ -107,7 +103,8 @@ pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loa
     let own = Blob::of_file(disk.path(name), 0, own);
     // A higher format number means a later release, unless the checksum of the manifest's first page is wrong: then it is damage.
     // This relies on later formats keeping the page checksums as long as this release can parse the file's trailer.
-    if let Some(found) = newer.filter(|_| !own.as_ref().is_ok_and(|it| it.verified(0..1).is_err()))
+    if let Some(found) = newer
+        && !own.as_ref().is_ok_and(|it| it.verified(0..1).is_err())
     {
         return Err(Failure::Newer { file: disk.path(name), found });
     }
@@ -123,10 +120,10 @@ pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loa
     Ok(Some((own, manifest, blobs)))
 }
 
-async fn storage<D: ReadDisk>(disk: &D, name: &str, bytes: u64) -> Result<Storage, Failure> {
+async fn storage<D: ReadDisk>(disk: &D, name: &str, bytes: u64) -> Result<BlobStorage, Failure> {
     let storage = match disk.file_path(name) {
-        Some(path) => disk.compute(move || Map::open(&path)).await.map(Storage::Mapped),
-        None => disk.map(name, 0..bytes).map(|map| Storage::Heap(map.as_ref().to_vec())),
+        Some(path) => disk.compute(move || MappedFile::open(&path)).await.map(BlobStorage::Mapped),
+        None => disk.map(name, 0..bytes).map(|map| BlobStorage::Heap(map.as_ref().to_vec())),
     };
     storage.map_err(Failure::of(disk, "map", name))
 }
@@ -167,12 +164,13 @@ fn absent<D: Disk>(disk: &D, name: &str, removal: io::Result<()>) -> Result<(), 
 /// Writes and syncs the file of `output`, but not its directory. Returns `output` and the opened file. An error removes the file.
 pub(crate) async fn write<D: Disk>(
     disk: &D,
-    output: Output,
+    output: OutputFile,
+    sizes: &Sizes,
     is_canceled: &AtomicBool,
-) -> Result<(Output, Blob), Failure> {
+) -> Result<(OutputFile, Blob), Failure> {
     let name = output.role.file_name(output.number);
     let file = disk.open_cached(&name).await.map_err(Failure::of(disk, "create", &name))?;
-    let written = fill(disk, (&file, &name), output, is_canceled).await;
+    let written = fill(disk, &file, &name, output, sizes, is_canceled).await;
     let closed = file.close().await.map_err(Failure::of(disk, "close", &name));
     let open = async {
         let output = closed.and(written)?;
@@ -189,17 +187,20 @@ pub(crate) async fn write<D: Disk>(
 
 async fn fill<D: Disk>(
     disk: &D,
-    (file, name): (&D::File, &str),
-    output: Output,
+    file: &D::File,
+    name: &str,
+    output: OutputFile,
+    sizes: &Sizes,
     is_canceled: &AtomicBool,
-) -> Result<Output, Failure> {
+) -> Result<OutputFile, Failure> {
+    let Sizes { write_bytes, steps_per_cancel_check, .. } = *sizes;
     let io = Failure::of(disk, "write", name);
     // Reserve the space first, so that a file that cannot fit fails before it takes the last free space from the log.
     let reserved = output.estimate / PAGE_BYTES as u64 * PAGE_BYTES as u64;
-    if reserved > PIECE_BYTES as u64 {
+    if reserved > write_bytes as u64 {
         file.allocate(reserved).await.map_err(&io)?;
     }
-    let shared: Arc<Mutex<Checked<Output>>> = Arc::new(Mutex::new(Ok(output)));
+    let shared: Arc<Mutex<Checked<OutputFile>>> = Arc::new(Mutex::new(Ok(output)));
     let lock = || shared.lock().unwrap_or_else(PoisonError::into_inner);
     while lock().as_ref().is_ok_and(|output| output.file().is_none()) {
         if is_canceled.load(Relaxed) {
@@ -209,11 +210,16 @@ async fn fill<D: Disk>(
         // The iterator is lazy, so the file's contents are computed on the I/O thread that writes them.
         let pieces = std::iter::from_fn(move || {
             let mut state = shared.lock().unwrap_or_else(PoisonError::into_inner);
-            let piece = state.as_mut().ok()?.next_piece(PIECE_BYTES);
-            piece.map_err(|damage| *state = Err(damage)).ok()?
+            match state.as_mut().ok()?.next_piece(write_bytes) {
+                Ok(piece) => piece,
+                Err(damage) => {
+                    *state = Err(damage);
+                    None
+                }
+            }
         });
-        let pieces = pieces.take(STEPS_AT_ONCE).filter(|(_, piece)| !piece.is_empty());
-        file.write_pieces(pieces, PIECE_BYTES / 2).await.map_err(|(_, source)| io(source))?;
+        let pieces = pieces.take(steps_per_cancel_check).filter(|(_, piece)| !piece.is_empty());
+        file.write_pieces(pieces, write_bytes / 2).await.map_err(|(_, source)| io(source))?;
     }
     let taken = Blob::in_memory(Vec::new()).damage(0, "taken");
     let output = std::mem::replace(&mut *lock(), Err(taken))?;

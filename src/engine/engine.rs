@@ -6,13 +6,12 @@ use std::sync::Arc;
 
 use crate::change::ChangeId;
 use crate::history::{Change, History};
-use crate::index::{Found, Index, Merges};
-use crate::plan::Plan;
+use crate::index::{ALL_COMPACTED, Found, Index, MemoryMerges};
+use crate::plan::JobPlan;
 use crate::reader::{RECORD_BYTES, Reader, Snapshot, Statistics};
 use crate::run::Entry;
+use crate::sizes::Sizes;
 
-/// The compacted revision for merging tables without history, such as leases: each key keeps only its newest entry.
-pub(crate) const ALL_FOLDED: u64 = u64::MAX;
 /// Approximate size of an index entry without its key and payload.
 const ENTRY_BYTES: usize = 14;
 
@@ -20,9 +19,9 @@ const ENTRY_BYTES: usize = 14;
 #[derive(Default)]
 pub struct Engine {
     pub(crate) data: Reader,
-    pub(crate) key_merges: Merges,
-    pub(crate) table_merges: Merges,
-    pub(crate) plan: Plan,
+    pub(crate) key_merges: MemoryMerges,
+    pub(crate) table_merges: MemoryMerges,
+    pub(crate) plan: JobPlan,
     published: Snapshot,
 }
 
@@ -56,6 +55,29 @@ impl Engine {
         Self::default()
     }
 
+    /// Sets the thresholds for all later changes and jobs. An engine that is made, opened or installed has the default ones.
+    ///
+    /// # Panics
+    /// If a size is outside the bounds that [`Sizes`] documents.
+    pub fn set_sizes(&mut self, sizes: Sizes) {
+        sizes.assert_valid();
+        self.data.sizes = sizes;
+        // Other segments may be worth a rewrite now.
+        self.plan.is_idle = false;
+    }
+
+    /// This engine after [`Engine::set_sizes`].
+    #[must_use]
+    pub fn with_sizes(mut self, sizes: Sizes) -> Self {
+        self.set_sizes(sizes);
+        self
+    }
+
+    /// The thresholds in use, for passing them on to an engine that replaces this one.
+    pub fn sizes(&self) -> Sizes {
+        self.data.sizes
+    }
+
     /// Creates an engine that continues from existing `data`. The files that it writes are numbered from `next_file`.
     pub(crate) fn of(data: Reader, next_file: u64) -> Self {
         let mut engine = Self { data, ..Self::default() };
@@ -67,7 +89,7 @@ impl Engine {
 
     /// Caches key look-ups that were done in advance on a snapshot. They are kept until the next `adopt` or [`Engine::publish`].
     pub fn adopt(&mut self, found: Found) {
-        self.data.keys.adopt(found, self.data.history.compacted_before);
+        self.data.keys.cache_look_ups(found, self.data.history.compacted_before);
     }
 
     /// Looks up `key`: returns where to insert its next change, and its current version if the key exists.
@@ -80,41 +102,42 @@ impl Engine {
         (InsertionPoint { position, previous, after }, entry)
     }
 
-    /// Adds a version of `key`. `place` comes from [`Engine::place`]. `id` must be after all existing changes and the compacted
+    /// Adds a version of `key`. `point` comes from [`Engine::place`]. `id` must be after all existing changes and the compacted
     /// revision. `head` is the version's metadata, which should be short because it is also copied into the index.
     #[inline]
     pub fn put(
         &mut self,
-        place: InsertionPoint,
+        point: InsertionPoint,
         id: ChangeId,
         key: &[u8],
         head: &[u8],
         value: &[u8],
     ) {
-        let previous = place.previous;
-        self.append(place, &Change { id, key, is_live: true, previous, head, value });
+        let previous = point.previous;
+        self.append(point, &Change { id, key, is_live: true, previous, head, value });
     }
 
-    /// Adds a deletion of `key`, which need not exist. `place` comes from [`Engine::place`].
-    pub fn delete(&mut self, place: InsertionPoint, id: ChangeId, key: &[u8]) {
-        let previous = place.previous;
-        self.append(place, &Change { id, key, is_live: false, previous, head: &[], value: &[] });
+    /// Adds a deletion of `key`, which need not exist. `point` comes from [`Engine::place`].
+    pub fn delete(&mut self, point: InsertionPoint, id: ChangeId, key: &[u8]) {
+        let previous = point.previous;
+        self.append(point, &Change { id, key, is_live: false, previous, head: &[], value: &[] });
     }
 
     #[inline]
-    fn append(&mut self, place: InsertionPoint, change: &Change<'_>) {
-        let Reader { keys, history, .. } = &mut self.data;
+    fn append(&mut self, point: InsertionPoint, change: &Change<'_>) {
+        let Reader { keys, history, sizes, .. } = &mut self.data;
         assert_eq!(
-            place.after,
+            point.after,
             history.last(),
-            "invariant: a place is used before the next change"
+            "invariant: an insertion point is used before the next change"
         );
         let Change { id, key, is_live, previous, head, .. } = *change;
-        self.plan.unwritten_bytes +=
-            history.push(change) + (key.len() + head.len() + ENTRY_BYTES) as u64;
+        let record_bytes = history.push(change, sizes);
+        self.plan.unwritten_bytes += record_bytes + (key.len() + head.len() + ENTRY_BYTES) as u64;
         let entry = Entry { key, id, is_live, was_live: previous.is_some(), payload: head };
-        if keys.insert(place.position, &entry) {
-            keys.seal(&mut self.key_merges, history.compacted_before);
+        keys.insert(point.position, &entry);
+        if keys.is_buffer_full(sizes) {
+            keys.seal(&mut self.key_merges, history.compacted_before, sizes);
         }
     }
 
@@ -123,7 +146,7 @@ impl Engine {
         self.plan.abandon(&self.data);
         self.data.keys = Index::default();
         self.data.history = History::default();
-        self.key_merges = Merges::default();
+        self.key_merges = MemoryMerges::default();
         self.count_files();
     }
 
@@ -149,13 +172,15 @@ impl Engine {
     /// Inserts (`is_live`) or removes a table record with an empty value, without looking it up first. The caller must know that
     /// the record is absent before an insertion, and present before a removal.
     pub fn flip(&mut self, key: &[u8], is_live: bool) {
-        debug_assert_eq!(
-            self.get(key),
-            (!is_live).then_some(&[][..]),
-            "invariant: the caller knows the record"
-        );
+        const EMPTY: &[u8] = &[];
         let position = self.data.tables.position_of(key, ChangeId::MAX);
-        self.replace(position, key, (!is_live).then_some(0), is_live.then_some(&[]));
+        if is_live {
+            debug_assert_eq!(self.get(key), None, "invariant: the caller knows the record");
+            self.replace(position, key, None, Some(EMPTY));
+        } else {
+            debug_assert_eq!(self.get(key), Some(EMPTY), "invariant: the caller knows the record");
+            self.replace(position, key, Some(EMPTY.len()), None);
+        }
     }
 
     /// Inserts, replaces or (`None`) removes a record of the unversioned tables. Returns whether `key` had a record before.
@@ -177,26 +202,31 @@ impl Engine {
         before: Option<usize>,
         value: Option<&[u8]>,
     ) {
-        let Reader { tables, table_bytes, .. } = &mut self.data;
+        let Reader { tables, table_bytes, sizes, .. } = &mut self.data;
         let was_live = before.is_some();
         let is_live = value.is_some();
         let bytes = |length: usize| (key.len() + length) as u64 + RECORD_BYTES;
         let payload = value.unwrap_or_default();
-        *table_bytes =
-            *table_bytes + u64::from(is_live) * bytes(payload.len()) - before.map_or(0, bytes);
+        if is_live {
+            *table_bytes += bytes(payload.len());
+        }
+        if let Some(length) = before {
+            *table_bytes -= bytes(length);
+        }
         self.plan.unwritten_bytes += bytes(payload.len());
         let entry = Entry { key, id: ChangeId::default(), is_live, was_live, payload };
-        if tables.insert(position, &entry) {
-            tables.seal(&mut self.table_merges, ALL_FOLDED);
+        tables.insert(position, &entry);
+        if tables.is_buffer_full(sizes) {
+            tables.seal(&mut self.table_merges, ALL_COMPACTED, sizes);
         }
     }
 
     /// Moves all buffered changes into immutable index runs and history segments, in memory.
     pub(crate) fn seal(&mut self) {
-        let Reader { keys, tables, history, .. } = &mut self.data;
-        keys.seal(&mut self.key_merges, history.compacted_before);
-        tables.seal(&mut self.table_merges, ALL_FOLDED);
-        history.seal();
+        let Reader { keys, tables, history, sizes, .. } = &mut self.data;
+        keys.seal(&mut self.key_merges, history.compacted_before, sizes);
+        tables.seal(&mut self.table_merges, ALL_COMPACTED, sizes);
+        history.seal(sizes);
     }
 
     /// Makes all changes, and the results of all finished jobs, visible to readers.
@@ -210,6 +240,7 @@ impl Engine {
             history: data.history.share(),
             table_bytes: data.table_bytes,
             expects_scattered_reads: Arc::clone(&data.expects_scattered_reads),
+            sizes: data.sizes,
         }));
         self.snapshot()
     }
@@ -222,18 +253,14 @@ impl Engine {
     pub fn statistics(&self) -> Statistics {
         let plan = &self.plan;
         let data = &self.data;
-        let unwritten_bytes = plan.unwritten_bytes;
-        let leaving_bytes = plan.leaving_bytes;
-        let bytes_in_use = data.bytes_in_use();
         let obsolete_bytes = plan.obsolete_bytes();
+        let memory_bytes = plan.unwritten_bytes + plan.flushing_bytes;
         Statistics {
-            bytes: data
-                .stored_bytes()
-                .max(plan.file_bytes + obsolete_bytes + unwritten_bytes + leaving_bytes),
-            bytes_in_use,
+            bytes: data.stored_bytes().max(plan.file_bytes + obsolete_bytes + memory_bytes),
+            bytes_in_use: data.bytes_in_use(),
             records: data.history.kept + data.tables.live,
-            unwritten_bytes,
-            leaving_bytes,
+            unwritten_bytes: plan.unwritten_bytes,
+            leaving_bytes: plan.flushing_bytes,
             obsolete_bytes,
             checkpoint: plan.checkpoint,
             files: plan.files,
@@ -243,8 +270,11 @@ impl Engine {
 
     /// Recomputes the number of files and their total size.
     pub(crate) fn count_files(&mut self) {
-        let files = self.data.blobs().filter_map(|blob| blob.file());
-        (self.plan.files, self.plan.file_bytes) =
-            files.fold((0, 0), |(count, bytes), file| (count + 1, bytes + file.bytes));
+        self.plan.files = 0;
+        self.plan.file_bytes = 0;
+        for file in self.data.blobs().filter_map(|blob| blob.file()) {
+            self.plan.files += 1;
+            self.plan.file_bytes += file.bytes;
+        }
     }
 }

@@ -10,8 +10,10 @@ use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::insist;
 use crate::history::{Change, Changes, History, Replaced};
-use crate::index::{Count, Cursor, Found, Index, Keys};
+use crate::index::{ALL_COMPACTED, Count, Cursor, Found, Index, Keys};
+use crate::output::FileRole;
 use crate::run::{Entry, Residence, RunCursor, descend};
+use crate::sizes::Sizes;
 
 /// Approximate overhead of a record in the unversioned tables (leases, users and so on), beyond its key and value.
 pub(crate) const RECORD_BYTES: u64 = 12;
@@ -44,6 +46,8 @@ pub struct Reader {
     /// Bytes of the live records in the unversioned tables, such as those of leases and users.
     pub(crate) table_bytes: u64,
     pub(crate) expects_scattered_reads: Arc<AtomicBool>,
+    /// The writer's thresholds. A snapshot has them only for its export, which makes files of the segments in memory.
+    pub(crate) sizes: Sizes,
 }
 
 /// An immutable snapshot of the engine's data. Clones share it, and keep its files readable.
@@ -61,6 +65,17 @@ impl Deref for Snapshot {
 impl fmt::Debug for Reader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reader").field("last", &self.history.last()).finish_non_exhaustive()
+    }
+}
+
+impl Reader {
+    /// The index of `role`, and the revision before which a merge of its runs keeps only the newest change of each key.
+    pub(crate) fn index(&self, role: FileRole) -> (&Index, u64) {
+        if role == FileRole::Keys {
+            (&self.keys, self.history.compacted_before)
+        } else {
+            (&self.tables, ALL_COMPACTED)
+        }
     }
 }
 
@@ -104,10 +119,15 @@ impl Reader {
     /// All uncompacted versions of the keys from `from` on, sorted by key, each key's newest first. May miss unpublished ones.
     pub fn versions(&self, from: &[u8]) -> impl Iterator<Item = Entry<'_>> {
         let compacted_before = self.history.compacted_before;
-        let mut folded_key = None;
+        let mut compacted_key = None;
         merged(&self.keys, from).filter(move |entry| {
-            entry.id.revision >= compacted_before
-                || folded_key.replace(entry.key) != Some(entry.key) && entry.is_live
+            if entry.id.revision >= compacted_before {
+                return true;
+            }
+            // Of a key's compacted changes, only the newest is kept, and only if it is a put.
+            let is_newest = compacted_key != Some(entry.key);
+            compacted_key = Some(entry.key);
+            is_newest && entry.is_live
         })
     }
 
@@ -116,17 +136,18 @@ impl Reader {
         self.keys.count(from, to)
     }
 
-    /// Counts the keys in `range` that existed just after the change `until`. `None` once `budget` index entries are read: call
-    /// it again with the same `count`, which keeps the progress. It adds the key counts that index branches store, and reads a
+    /// Counts the keys in `from..to` that existed just after the change `until`. `None` once `budget` index entries are read:
+    /// call it again with the same `count`, which keeps the progress. It adds the key counts that branches store, and reads a
     /// leaf only if the range begins or ends there, or if it has creations or deletions both before and after `until`.
     pub fn count_at(
         &self,
         count: &mut Count,
-        range: (&[u8], Option<&[u8]>),
+        from: &[u8],
+        to: Option<&[u8]>,
         until: ChangeId,
         budget: &mut usize,
     ) -> Option<u64> {
-        self.keys.count_some(count, range, until, budget)
+        self.keys.count_some(count, from, to, until, budget)
     }
 
     pub fn live_keys(&self) -> u64 {
@@ -185,7 +206,9 @@ impl Reader {
     /// Prefetches the first bytes of the records `ids` into the CPU's cache. If the kernel's read-ahead is turned off, requests
     /// the records from the disk instead.
     pub fn prefetch_changes(&self, ids: impl Iterator<Item = ChangeId> + Clone) {
-        ids.clone().for_each(|id| self.history.load_slot(id));
+        for id in ids.clone() {
+            self.history.load_slot(id);
+        }
         let is_scattered = self.expects_scattered_reads();
         for (records, index) in ids.filter_map(|id| self.history.find(id)) {
             let range = insist(records.range(index));
@@ -205,7 +228,9 @@ impl Reader {
 
     /// Prefetches the Bloom filters of the key index from the disk, without waiting. They are about a thirtieth of the index.
     pub fn request_filters(&self) {
-        self.keys.runs.iter().for_each(|run| run.request_filter());
+        for run in &self.keys.runs {
+            run.request_filter();
+        }
     }
 
     /// Whether the kernel's read-ahead is turned off for the engine's files.
@@ -214,9 +239,11 @@ impl Reader {
     }
 
     /// Turns the kernel's read-ahead for the engine's files off (`true`, for random reads) or on.
-    pub fn expect_scattered_reads(&self, is_so: bool) {
-        self.expects_scattered_reads.store(is_so, Relaxed);
-        self.blobs().for_each(|blob| blob.expect_scattered_reads(is_so));
+    pub fn expect_scattered_reads(&self, enabled: bool) {
+        self.expects_scattered_reads.store(enabled, Relaxed);
+        for blob in self.blobs() {
+            blob.expect_scattered_reads(enabled);
+        }
     }
 
     pub(crate) fn blobs(&self) -> impl Iterator<Item = &Blob> {
@@ -231,7 +258,9 @@ pub(crate) fn merged<'a>(
     from: &[u8],
 ) -> impl Iterator<Item = Entry<'a>> + use<'a> {
     let mut cursors: Vec<_> = index.runs.iter().rev().map(|run| RunCursor::new(run)).collect();
-    cursors.iter_mut().for_each(|cursor| cursor.seek(from, ChangeId::MAX));
+    for cursor in &mut cursors {
+        cursor.seek(from, ChangeId::MAX);
+    }
     std::iter::from_fn(move || {
         let valid = cursors.iter_mut().filter_map(|cursor| Some((cursor.entry?, cursor)));
         let (entry, cursor) = valid.min_by_key(|(entry, _)| entry.key)?;

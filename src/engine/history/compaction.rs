@@ -7,13 +7,12 @@
 use std::sync::Arc;
 
 use super::segment::{SLOT_BYTES, cost};
-use super::{History, Marks, Part};
+use super::{DeadRecords, History, HistoryPart};
 use crate::blob::Checked;
 use crate::change::ChangeId;
-use crate::cpu::give_way;
+use crate::cpu::yield_cpu;
+use crate::sizes::Sizes;
 
-/// A compaction job ends after about this many changes, at the end of a revision, so that it does not delay checkpoints long.
-const CHANGES_MAX: usize = if cfg!(test) { 40 } else { 1 << 19 };
 /// While old key versions are marked as dead, the one that is this many further on is prefetched into the CPU's cache.
 const SLOTS_AHEAD: usize = 8;
 /// Number of changes after which a compaction yields the CPU.
@@ -23,11 +22,13 @@ pub(crate) struct Compaction {
     /// The history to compact. None of its segments is changed by later writes.
     history: History,
     target: u64,
+    /// The job ends after about this many changes, at the end of a revision.
+    changes_max: usize,
 }
 
-pub(crate) struct Compacted {
+pub(crate) struct CompactionResult {
     /// For each segment, its new bitmap of dead records. `None` if the compaction has not changed the segment.
-    marks: Vec<Option<Marks>>,
+    dead: Vec<Option<DeadRecords>>,
     pub(crate) changes: u64,
     cost: u64,
     /// The part of `cost` that is in the history.
@@ -36,19 +37,24 @@ pub(crate) struct Compacted {
 }
 
 impl Compaction {
-    pub(crate) fn new(history: &mut History, target: u64) -> Self {
+    pub(crate) fn new(history: &mut History, target: u64, sizes: &Sizes) -> Self {
         assert!(target >= history.compacted_before, "invariant: a revision is compacted once");
-        history.seal();
+        history.seal(sizes);
         history.freeze();
-        Self { history: history.share(), target }
+        Self { history: history.share(), target, changes_max: sizes.compaction_changes }
     }
 
-    pub(crate) fn run(&self) -> Checked<Compacted> {
+    pub(crate) fn run(&self) -> Checked<CompactionResult> {
         let history = &self.history;
         let target = self.end()?;
-        let marks = vec![None; history.sealed.len()];
-        let mut compacted =
-            Compacted { marks, changes: 0, cost: 0, record_bytes: 0, compacted_before: target + 1 };
+        let dead = vec![None; history.sealed.len()];
+        let mut compacted = CompactionResult {
+            dead,
+            changes: 0,
+            cost: 0,
+            record_bytes: 0,
+            compacted_before: target + 1,
+        };
         let (first, mut begin) =
             history.locate(ChangeId::first_of(history.compacted_before.saturating_sub(1)))?;
         let mut replaced = Vec::new();
@@ -58,20 +64,22 @@ impl Compaction {
                 if records.id(index)?.revision > target {
                     break 'changes;
                 }
-                (index % STEP == STEP - 1).then(give_way);
+                if index % STEP == STEP - 1 {
+                    yield_cpu();
+                }
                 if part.is_dead(index) {
                     continue;
                 }
                 let (change, _) = records.read_next(index)?;
                 if !change.is_live && change.id.revision < target {
-                    compacted.mark(history, (number, index), change.key.len())?;
+                    compacted.mark(history, number, index, change.key.len())?;
                 }
                 if let Some(previous) = change.previous
                     && change.id.revision >= history.compacted_before
                 {
                     replaced.push((previous, change.key.len()));
                 }
-                if replaced.len() == CHANGES_MAX {
+                if replaced.len() == self.changes_max {
                     compacted.mark_all(history, &mut replaced)?;
                 }
             }
@@ -80,11 +88,11 @@ impl Compaction {
         Ok(compacted)
     }
 
-    /// The revision up to which this job compacts: the requested one, or an earlier one after about `CHANGES_MAX` changes.
+    /// The revision up to which this job compacts: the requested one, or an earlier one after about `changes_max` changes.
     fn end(&self) -> Checked<u64> {
         let (first, index) =
             self.history.locate(ChangeId::first_of(self.history.compacted_before))?;
-        let mut index = index + CHANGES_MAX;
+        let mut index = index + self.changes_max;
         for part in &self.history.sealed[first..] {
             let records = part.segment.records();
             if index < records.len() {
@@ -96,7 +104,7 @@ impl Compaction {
     }
 }
 
-impl Compacted {
+impl CompactionResult {
     /// Marks `versions` as dead, and empties the list. Each comes with the length of its key. They are sorted by revision first,
     /// which saves cache misses and disk seeks.
     fn mark_all(
@@ -106,35 +114,44 @@ impl Compacted {
     ) -> Checked<()> {
         versions.sort_unstable_by_key(|(id, _)| id.revision);
         for (position, &(id, key_bytes)) in versions.iter().enumerate() {
-            versions.get(position + SLOTS_AHEAD).inspect(|(id, _)| history.load_slot(*id));
-            (position % STEP == STEP - 1).then(give_way);
-            let place = history.locate(id)?;
-            let found = history.sealed[place.0].segment.records();
-            let is_there = place.1 < found.len() && found.id(place.1)? == id;
+            if let Some((ahead, _)) = versions.get(position + SLOTS_AHEAD) {
+                history.load_slot(*ahead);
+            }
+            if position % STEP == STEP - 1 {
+                yield_cpu();
+            }
+            let (number, index) = history.locate(id)?;
+            let records = history.sealed[number].segment.records();
+            let is_there = index < records.len() && records.id(index)? == id;
             assert!(is_there, "invariant: {id:?} is kept until a compaction reaches its successor");
-            self.mark(history, place, key_bytes)?;
+            self.mark(history, number, index, key_bytes)?;
         }
         versions.clear();
         Ok(())
     }
 
+    /// Marks record `index` of segment `number` as dead.
     fn mark(
         &mut self,
         history: &History,
-        (number, index): (usize, usize),
+        number: usize,
+        index: usize,
         key_bytes: usize,
     ) -> Checked<()> {
         let part = &history.sealed[number];
         let records = part.segment.records();
-        let marks = self.marks[number].get_or_insert_with(|| {
-            let none = || Marks { bits: vec![0; records.len().div_ceil(64)], ..Marks::default() };
-            part.marks.as_deref().cloned().unwrap_or_else(none)
+        let dead = self.dead[number].get_or_insert_with(|| {
+            let none = || DeadRecords {
+                bits: vec![0; records.len().div_ceil(64)],
+                ..DeadRecords::default()
+            };
+            part.dead.as_deref().cloned().unwrap_or_else(none)
         });
-        assert!(!marks.has(index), "invariant: a version has one successor");
+        assert!(!dead.has(index), "invariant: a version has one successor");
         let bytes = records.range(index)?.len();
-        marks.bits[index / 64] |= 1 << (index % 64);
-        marks.count += 1;
-        marks.bytes += (bytes + SLOT_BYTES) as u64;
+        dead.bits[index / 64] |= 1 << (index % 64);
+        dead.count += 1;
+        dead.bytes += (bytes + SLOT_BYTES) as u64;
         self.changes += 1;
         self.cost += cost(bytes, key_bytes);
         self.record_bytes += (bytes + SLOT_BYTES) as u64;
@@ -143,11 +160,13 @@ impl Compacted {
 
     /// Applies the compaction's result to `history`, whose first segments must be those that the job has read. Returns the
     /// segments that are removed because all their records are dead.
-    pub(crate) fn install(self, history: &mut History) -> Vec<Part> {
+    pub(crate) fn install(self, history: &mut History) -> Vec<HistoryPart> {
         let parts = Arc::make_mut(&mut history.sealed);
-        assert!(self.marks.len() <= parts.len(), "invariant: no segment goes during a compaction");
-        for (part, marks) in parts.iter_mut().zip(self.marks) {
-            part.marks = marks.map(Arc::new).or(part.marks.take());
+        assert!(self.dead.len() <= parts.len(), "invariant: no segment goes during a compaction");
+        for (part, dead) in parts.iter_mut().zip(self.dead) {
+            if let Some(dead) = dead {
+                part.dead = Some(Arc::new(dead));
+            }
         }
         history.kept -= self.changes;
         history.kept_bytes -= self.cost;

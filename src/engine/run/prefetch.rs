@@ -9,12 +9,12 @@ use std::sync::Arc;
 use urd_wal::disk::ring;
 
 use super::build::leaf_end;
-use super::filter::Hash;
+use super::filter::KeyHash;
 use super::node::BRANCH_BYTES;
-use super::{Child, Entry, Node, Run};
+use super::{Child, Entry, Run, RunNode};
 use crate::blob::PAGE_BYTES;
 use crate::change::ChangeId;
-use crate::map::{Read, load_ahead};
+use crate::map::{DirectRead, load_ahead};
 
 /// Bloom filters of runs below this size are not prefetched: they are in the CPU's cache anyway.
 const RUN_BYTES_MIN: usize = 256 << 10;
@@ -47,7 +47,7 @@ impl Residence {
 /// One key's descent from the root of a run to a leaf.
 pub(crate) struct Descent<'r, 'k> {
     pub(crate) key: &'k [u8],
-    pub(crate) hash: Hash,
+    pub(crate) hash: KeyHash,
     /// The index runs, oldest first, up to the newest one that may have the key by its Bloom filter. That one is searched first.
     runs: &'r [Arc<Run>],
     offset: usize,
@@ -57,7 +57,10 @@ pub(crate) struct Descent<'r, 'k> {
 impl<'r> Descent<'r, '_> {
     #[inline]
     fn load_cells(&self) {
-        self.runs.last().inspect(|run| run.node(self.offset).0.load_near(self.key));
+        if let Some(run) = self.runs.last() {
+            let (node, _) = run.node(self.offset);
+            node.load_near(self.key);
+        }
     }
 
     #[inline]
@@ -80,7 +83,7 @@ impl<'r> Descent<'r, '_> {
 
     /// Prepares an `O_DIRECT` read of the key's index leaf. `None` if the leaf is in the page cache. Also `None` for one in
     /// `ADMITTED_ONE_OF` uncached leaves, which is read into the page cache instead.
-    fn read_if_missing(&self) -> Option<Read<'r>> {
+    fn read_if_missing(&self) -> Option<DirectRead<'r>> {
         let blob = &self.runs.last()?.blob;
         let leaf = self.offset..leaf_end(self.offset);
         let read = blob.read_if_missing(&leaf)?;
@@ -93,13 +96,15 @@ impl<'r> Descent<'r, '_> {
     }
 
     /// Parses an index leaf from a copy of its pages. `None` if that is short or damaged: then the mapped file is read.
-    fn leaf_in<'c>(&self, copy: &'c [u8]) -> Option<Node<'c>> {
+    fn leaf_in<'c>(&self, copy: &'c [u8]) -> Option<RunNode<'c>> {
         let blob = &self.runs.last()?.blob;
         let skipped = self.offset % PAGE_BYTES;
         let mut pages = (self.offset - skipped..).step_by(PAGE_BYTES).zip(copy.chunks(PAGE_BYTES));
-        let leaf =
-            pages.all(|(begin, page)| blob.is_intact(begin, page)).then(|| &copy[skipped..])?;
-        Node::parse(None, leaf.get(..Node::length(leaf))?)
+        if !pages.all(|(begin, page)| blob.is_intact(begin, page)) {
+            return None;
+        }
+        let leaf = &copy[skipped..];
+        RunNode::parse(None, leaf.get(..RunNode::length(leaf))?)
     }
 
     /// The looked-up key's newest index entry, if it has one. `copy` has the pages of its leaf, if `O_DIRECT` has read them.
@@ -111,13 +116,15 @@ impl<'r> Descent<'r, '_> {
         let run = self.runs.last()?;
         let leaf = copy.and_then(|it| self.leaf_in(it)).unwrap_or_else(|| run.node(self.offset).0);
         let index = leaf.before(self.key, ChangeId::MAX);
-        let entry = (index < leaf.len()).then(|| leaf.entry(index));
-        entry.filter(|entry| entry.key == self.key).or_else(|| {
-            // The leaf lacks the key: the Bloom filter gave a false positive, or the key begins the next leaf. Search run by run.
-            let runs = &self.runs[..self.runs.len() - usize::from(index < leaf.len())];
-            let mut runs = runs.iter().rev().filter(|run| run.may_have(self.hash));
-            runs.find_map(|run| run.find(self.key, ChangeId::MAX))
-        })
+        let runs = match leaf.get(index) {
+            Some(entry) if entry.key == self.key => return Some(entry),
+            // The Bloom filter gave a false positive: only older runs can have the key.
+            Some(_) => &self.runs[..self.runs.len() - 1],
+            // The key may begin the next leaf of this run.
+            None => self.runs,
+        };
+        let mut runs = runs.iter().rev().filter(|run| run.may_have(self.hash));
+        runs.find_map(|run| run.find(self.key, ChangeId::MAX))
     }
 }
 
@@ -127,14 +134,16 @@ pub(crate) fn descend<'r, 'k>(
     keys: impl Iterator<Item = &'k [u8]>,
     from: Residence,
 ) -> Vec<Descent<'r, 'k>> {
-    let begin = |key| Descent { key, hash: Hash::of(key), runs: &[], offset: 0, height: 0 };
+    let begin = |key| Descent { key, hash: KeyHash::of(key), runs: &[], offset: 0, height: 0 };
     let mut descents = Vec::with_capacity(32);
     descents.extend(keys.map(begin));
     let mut open: Vec<&mut Descent<'r, 'k>> = descents.iter_mut().collect();
     // Test the Bloom filters from the newest run to the oldest, and stop for each key at its first match.
     for (number, run) in runs.iter().enumerate().rev() {
         if run.blob.len() >= RUN_BYTES_MIN {
-            open.iter().for_each(|it| run.load_filter(it.hash));
+            for descent in &open {
+                run.load_filter(descent.hash);
+            }
         }
         open.retain_mut(|it| {
             let may_have = run.may_have(it.hash);
@@ -147,11 +156,17 @@ pub(crate) fn descend<'r, 'k>(
         });
     }
     while descents.iter().any(|it| it.height > 0) {
-        descents.iter().filter(|it| it.height > 0).for_each(Descent::load_cells);
-        descents.iter_mut().filter(|it| it.height > 0).for_each(|it| it.step(from));
+        for descent in descents.iter().filter(|it| it.height > 0) {
+            descent.load_cells();
+        }
+        for descent in descents.iter_mut().filter(|it| it.height > 0) {
+            descent.step(from);
+        }
     }
     if from == Residence::Memory {
-        descents.iter().for_each(Descent::load_cells);
+        for descent in &descents {
+            descent.load_cells();
+        }
     }
     descents
 }
@@ -164,11 +179,16 @@ pub(crate) fn newest_entries(
     mut take: impl FnMut(&[u8], Option<Entry<'_>>),
 ) {
     if from != Residence::DiskUncached {
-        return descents.iter().for_each(|it| take(it.key, it.entry(None)));
+        for descent in descents {
+            take(descent.key, descent.entry(None));
+        }
+        return;
     }
     let reads: Vec<_> = descents.iter().map(Descent::read_if_missing).collect();
     ring::read_all(&reads, |copies| {
-        descents.iter().zip(copies).for_each(|(it, copy)| take(it.key, it.entry(*copy)));
+        for (descent, copy) in descents.iter().zip(copies) {
+            take(descent.key, descent.entry(*copy));
+        }
     });
 }
 
@@ -179,7 +199,7 @@ impl Run {
     }
 
     #[inline]
-    pub(crate) fn load_filter(&self, hash: Hash) {
+    pub(crate) fn load_filter(&self, hash: KeyHash) {
         load_ahead(self.blob.all().get(self.filter_block(hash)..).unwrap_or_default(), 1);
     }
 

@@ -3,7 +3,8 @@
 use futures_lite::future::block_on;
 use urd_wal::disk::memory::MemoryDisk;
 
-use crate::{ChangeId, Count, Engine, Residence, Wanted};
+use super::{open_small, small_engine};
+use crate::{ChangeId, Count, Engine, Residence, Sizes, Wanted};
 
 fn key(number: u64) -> Vec<u8> {
     format!("/registry/pods/{number:08}").into()
@@ -13,10 +14,10 @@ fn key(number: u64) -> Vec<u8> {
 fn write(engine: &mut Engine, revision: &mut u64, key: &[u8], value: Option<&[u8]>) {
     *revision += 1;
     let id = ChangeId::first_of(*revision);
-    let (place, _) = engine.place(key);
+    let (point, _) = engine.place(key);
     match value {
-        Some(value) => engine.put(place, id, key, b"head", value),
-        None => engine.delete(place, id, key),
+        Some(value) => engine.put(point, id, key, b"head", value),
+        None => engine.delete(point, id, key),
     }
 }
 
@@ -29,10 +30,12 @@ fn defragment(engine: &mut Engine) {
 
 #[test]
 fn deleted_keys_are_skipped_and_counted_in_a_deep_tree() {
-    let mut engine = Engine::new();
+    let mut engine = small_engine();
     let mut revision = 0;
     let keys = 12_000;
-    (0..keys).for_each(|number| write(&mut engine, &mut revision, &key(number), Some(b"")));
+    for number in 0..keys {
+        write(&mut engine, &mut revision, &key(number), Some(b""));
+    }
     let is_kept = |number: &u64| [0, 700, 701, 9000].contains(number);
     for number in (0..keys).filter(|number| !is_kept(number)) {
         write(&mut engine, &mut revision, &key(number), None);
@@ -44,10 +47,12 @@ fn deleted_keys_are_skipped_and_counted_in_a_deep_tree() {
         for (until, expected) in [(5000, 4900), (keys, 11_800), (keys + 999, 10_900), (revision, 3)]
         {
             let mut count = Count::default();
-            let range = (&key(100)[..], Some(&key(11_900)[..]));
+            let from = key(100);
+            let to = key(11_900);
             let until = ChangeId::last_of(until);
-            let mut steps =
-                std::iter::repeat_with(|| engine.count_at(&mut count, range, until, &mut 500));
+            let mut steps = std::iter::repeat_with(|| {
+                engine.count_at(&mut count, &from, Some(&to), until, &mut 500)
+            });
             assert_eq!(steps.find_map(|count| count), Some(expected));
         }
         defragment(&mut engine);
@@ -56,25 +61,28 @@ fn deleted_keys_are_skipped_and_counted_in_a_deep_tree() {
 
 #[test]
 fn a_count_at_an_old_revision_does_not_read_updates() {
-    let mut engine = Engine::new();
+    let mut engine = small_engine();
     let mut revision = 0;
     let keys = 4000;
-    (0..3 * keys)
-        .for_each(|number| write(&mut engine, &mut revision, &key(number % keys), Some(b"")));
+    for number in 0..3 * keys {
+        write(&mut engine, &mut revision, &key(number % keys), Some(b""));
+    }
     defragment(&mut engine);
     let until = ChangeId::last_of(2 * keys);
-    let count = engine.count_at(&mut Count::default(), (&key(10), None), until, &mut 200);
+    let count = engine.count_at(&mut Count::default(), &key(10), None, until, &mut 200);
     assert_eq!(count, Some(keys - 10));
 }
 
 #[test]
 fn keys_may_be_longer_than_a_node_and_have_many_versions() {
-    let mut engine = Engine::new();
+    let mut engine = small_engine();
     let mut revision = 0;
     let long = |number: u8| [vec![b'x'; 70_000], vec![number]].concat();
     for number in 0..40 {
         write(&mut engine, &mut revision, &long(number % 10), Some(&[number]));
-        (0..50).for_each(|_| write(&mut engine, &mut revision, b"hot", Some(b"")));
+        for _ in 0..50 {
+            write(&mut engine, &mut revision, b"hot", Some(b""));
+        }
     }
     defragment(&mut engine);
     for number in 0..40 {
@@ -88,19 +96,42 @@ fn keys_may_be_longer_than_a_node_and_have_many_versions() {
 }
 
 #[test]
+fn a_hundred_keys_with_a_long_common_prefix_make_three_levels_of_branches() {
+    let mut engine = small_engine();
+    let mut revision = 0;
+    let long = |number| [vec![b'x'; 1000], key(number)].concat();
+    for number in 0..100 {
+        write(&mut engine, &mut revision, &long(number), Some(b""));
+    }
+    defragment(&mut engine);
+    assert_eq!(engine.keys.runs[0].footer.height, 3);
+    assert_eq!(engine.count(&long(7), Some(&long(93))), 86);
+}
+
+#[test]
+#[should_panic(expected = "invariant: a write has whole pages")]
+fn sizes_out_of_bounds_are_refused() {
+    Engine::new().set_sizes(Sizes { write_bytes: 5000, ..Sizes::SMALL });
+}
+
+#[test]
 fn an_earlier_look_up_does_not_bring_back_a_key_whose_deletion_is_gone() {
     for is_adopted_first in [true, false] {
-        let mut engine = Engine::new();
+        let mut engine = small_engine();
         let mut revision = 0;
         write(&mut engine, &mut revision, b"a", Some(b"1"));
         let mut found = Some(engine.publish().look_up([&b"a"[..]].into_iter(), Residence::Disk));
         write(&mut engine, &mut revision, b"a", None);
         write(&mut engine, &mut revision, b"b", Some(b"2"));
-        found.take_if(|_| is_adopted_first).into_iter().for_each(|found| engine.adopt(found));
+        if is_adopted_first {
+            engine.adopt(found.take().unwrap());
+        }
         engine.set_defragmenting(true);
         let wanted = Wanted { checkpoint: false, compacted: Some(revision), merges: true };
         block_on(engine.settle(&MemoryDisk::new(512), wanted)).unwrap();
-        found.into_iter().for_each(|found| engine.adopt(found));
+        if let Some(found) = found {
+            engine.adopt(found);
+        }
         assert_eq!(engine.place(b"a").1, None);
     }
 }
@@ -108,7 +139,7 @@ fn an_earlier_look_up_does_not_bring_back_a_key_whose_deletion_is_gone() {
 #[test]
 fn a_checkpoint_whose_keys_are_all_gone_opens_again_and_again() {
     let disk = MemoryDisk::new(512);
-    let mut engine = Engine::new();
+    let mut engine = small_engine();
     let mut revision = 0;
     for (key, value) in [(b"a", Some(&b"1"[..])), (b"a", None)] {
         write(&mut engine, &mut revision, key, value);
@@ -120,10 +151,10 @@ fn a_checkpoint_whose_keys_are_all_gone_opens_again_and_again() {
     let has_keys = || disk.names().iter().any(|name| name.contains(".keys"));
     assert!(has_keys(), "the run without entries is written");
     for _ in 0..2 {
-        engine = block_on(crate::open(&disk)).unwrap();
+        engine = open_small(&disk).unwrap();
     }
     block_on(engine.settle(&disk, Wanted { checkpoint: true, ..Wanted::default() })).unwrap();
-    assert!(!has_keys() && block_on(crate::open(&disk)).unwrap().live_keys() == 0);
+    assert!(!has_keys() && open_small(&disk).unwrap().live_keys() == 0);
 }
 
 #[test]
@@ -132,15 +163,17 @@ fn leaves_that_are_not_cached_give_the_same_entries() {
     let directory = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap());
     let directory = directory.unwrap();
     let disk = urd_wal::disk::plain::PlainDisk::open(directory.path()).unwrap();
-    let mut engine = Engine::new();
+    let mut engine = small_engine();
     let mut revision = 0;
     // Some leaves are longer than a read.
     let key = |number| [key(number), vec![0; if number % 999 == 0 { 9000 } else { 0 }]].concat();
-    (0..30_000).step_by(2).for_each(|it| write(&mut engine, &mut revision, &key(it), Some(b"")));
+    for number in (0..30_000).step_by(2) {
+        write(&mut engine, &mut revision, &key(number), Some(b""));
+    }
     block_on(engine.settle(&disk, Wanted { checkpoint: true, ..Wanted::default() })).unwrap();
     drop(engine);
     for first in [0, 1, 998] {
-        let mut engine = block_on(crate::open(&disk)).unwrap();
+        let mut engine = open_small(&disk).unwrap();
         for file in std::fs::read_dir(directory.path()).unwrap() {
             let file = std::fs::File::open(file.unwrap().path()).unwrap();
             rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
@@ -152,7 +185,8 @@ fn leaves_that_are_not_cached_give_the_same_entries() {
         engine.adopt(engine.look_up(keys.iter().map(Vec::as_slice), Residence::DiskUncached));
         for (number, key) in numbers.zip(&keys) {
             let found = engine.place(key).1.map(|entry| entry.id.revision);
-            assert_eq!(found, (number % 2 == 0).then_some(number / 2 + 1), "{number}");
+            let expected = if number % 2 == 0 { Some(number / 2 + 1) } else { None };
+            assert_eq!(found, expected, "{number}");
         }
     }
 }
