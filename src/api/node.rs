@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use urd_base::error::{Error, Unavailable};
 use urd_base::ids::{LeaseId, MemberId, Revision};
 use urd_base::traffic::PeerTraffic;
+use urd_member::defragmentation::DefragmentationStatus;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::ResponseHeader;
@@ -143,10 +144,10 @@ pub enum Measured {
 
 /// Maintenance of this member, and its metrics.
 pub trait Upkeep: Tasks {
-    /// Starts to defragment the member's store. Returns a number with which [`Upkeep::defragmented`] polls for the result.
+    /// Starts to defragment the member's store. Returns a number with which [`Upkeep::defragmentation_status`] polls.
     fn defragment(&self) -> u64;
-    /// Whether the defragmentation for which `defragment` returned `number` has succeeded. `None` until it has ended.
-    fn defragmented(&self, number: u64) -> Option<bool>;
+    /// The state of the defragmentation for which `defragment` returned `number`.
+    fn defragmentation_status(&self, number: u64) -> DefragmentationStatus;
     /// The `HashKV` result recorded for the compaction at `revision`. `None` unless that is one of the last compactions.
     fn compaction_hash(&self, revision: i64) -> Option<HashKv>;
     fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>>;

@@ -93,7 +93,8 @@ impl<W, R> Batches<W, R> {
     pub fn add_write(
         &mut self,
         now: impl FnOnce() -> Instant,
-        (bytes, waiter): (usize, W),
+        bytes: usize,
+        waiter: W,
         append: impl FnOnce(&mut BatchBuilder),
     ) {
         if self.open.back().is_none_or(|open| open.is_full_for(bytes)) {
@@ -132,8 +133,10 @@ impl<W, R> Batches<W, R> {
             let key = self.sent_reads.insert((now, std::mem::take(&mut self.open_reads)));
             return Some(ShardRequest::ReadIndex { key });
         }
-        let may_send = self.sent.len() < BATCHES_SENT_MAX;
-        let Open { since, batch, waiters } = self.open.pop_front_if(|_| may_send)?;
+        if self.sent.len() >= BATCHES_SENT_MAX {
+            return None;
+        }
+        let Open { since, batch, waiters } = self.open.pop_front()?;
         self.last_batch_bytes = batch.byte_len();
         let key = self.sent.insert(Sent { at: now, bytes: batch.byte_len(), waiters });
         Some(ShardRequest::Propose { key, since, batch })

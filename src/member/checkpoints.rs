@@ -89,7 +89,7 @@ impl Checkpoints {
     /// The pause between two proposals that keeps unwritten changes and the engine's sorted runs bounded. `None` if not needed.
     pub(super) fn pause(&self, sizes: &Statistics) -> Option<Duration> {
         let excess = self.memory_use(sizes).max(sizes.runs as f64 / RUNS) - 1.0;
-        (excess > 0.0).then(|| PAUSE.mul_f64(excess.min(1.0)))
+        if excess > 0.0 { Some(PAUSE.mul_f64(excess.min(1.0))) } else { None }
     }
 
     /// Whether the unwritten changes take twice the memory at which proposals are throttled. No further entry may add to them.

@@ -99,10 +99,14 @@ mod tests {
     fn only_a_whole_condition_is_decoded() {
         for flags in 0..16 {
             for disk in [DiskState::Fast, DiskState::Slow, DiskState::Stuck] {
-                let [is_stopping, lacks_space, serves, lacks_reserve] =
-                    [1, 2, 4, 8].map(|bit| flags & bit != 0);
-                let condition =
-                    Condition { is_stopping, lacks_space, serves, lacks_reserve, disk, reach: 5 };
+                let condition = Condition {
+                    is_stopping: flags & 1 != 0,
+                    lacks_space: flags & 2 != 0,
+                    serves: flags & 4 != 0,
+                    lacks_reserve: flags & 8 != 0,
+                    disk,
+                    reach: 5,
+                };
                 let mut bytes = Vec::new();
                 condition.encode(&mut bytes);
                 assert!((0..bytes.len()).all(|end| Condition::decode(&bytes[..end]).is_none()));

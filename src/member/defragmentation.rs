@@ -12,6 +12,15 @@ use urd_wal::disk::Disk;
 use crate::waiters::MemberDriver;
 use crate::world::{Measurement, World};
 
+/// The state of a request for a defragmentation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DefragmentationStatus {
+    /// The defragmentation runs, or waits for an earlier one.
+    Running,
+    Done,
+    DiskFull,
+}
+
 /// Requests of all shards for a defragmentation, and their outcome.
 #[derive(Default)]
 pub struct Requests {
@@ -27,9 +36,15 @@ impl Requests {
         self.asked.fetch_add(1, SeqCst) + 1
     }
 
-    /// The outcome of defragmentation request `number`: true if it succeeded, false if the disk was full, `None` until it ends.
-    pub fn outcome(&self, number: u64) -> Option<bool> {
-        (self.done.load(SeqCst) >= number).then(|| self.failed.load(SeqCst) < number)
+    /// The state of the request whose number [`Self::ask`] has returned.
+    pub fn status(&self, request: u64) -> DefragmentationStatus {
+        if self.done.load(SeqCst) < request {
+            DefragmentationStatus::Running
+        } else if self.failed.load(SeqCst) < request {
+            DefragmentationStatus::Done
+        } else {
+            DefragmentationStatus::DiskFull
+        }
     }
 
     /// Sequence number of the newest defragmentation request. `None` if all requests have an outcome.
@@ -37,9 +52,9 @@ impl Requests {
         Some(self.asked.load(SeqCst)).filter(|asked| *asked > self.done.load(SeqCst))
     }
 
-    /// Ends the defragmentation requests up to sequence number `number`. `is_done` is false if the disk was full.
-    fn end(&self, number: u64, is_done: bool) {
-        if !is_done {
+    /// Ends the defragmentation requests up to sequence number `number`.
+    fn end(&self, number: u64, status: DefragmentationStatus) {
+        if status == DefragmentationStatus::DiskFull {
             self.failed.store(number, SeqCst);
         }
         self.done.store(number, SeqCst);
@@ -51,8 +66,8 @@ pub(super) struct Defragmentation {
     requests: Arc<Requests>,
     /// When the running defragmentation began, and the number of the newest request that it serves.
     running: Option<(Instant, u64)>,
-    /// A defragmentation that has ended and is not reported yet: (number of the newest request that it served, success).
-    ended: Option<(u64, bool)>,
+    /// A defragmentation that has ended and is not reported yet, with the number of the newest request that it served.
+    ended: Option<(u64, DefragmentationStatus)>,
 }
 
 impl Defragmentation {
@@ -77,16 +92,16 @@ impl Defragmentation {
         true
     }
 
-    /// Ends the running defragmentation, if there is one. `is_done` is false if it found the disk full.
+    /// Ends the running defragmentation, if there is one.
     pub(super) fn end(
         &mut self,
         world: &impl World,
         driver: &mut MemberDriver<impl Disk>,
-        is_done: bool,
+        status: DefragmentationStatus,
     ) {
         if let Some((begun, request)) = self.running.take() {
             driver.set_defragmenting(false);
-            self.ended = Some((request, is_done));
+            self.ended = Some((request, status));
             world.measure(Measurement::DefragmentationEnded(world.now().duration_since(begun)));
         }
     }
@@ -94,8 +109,8 @@ impl Defragmentation {
     /// Lets the shards respond to the requests for a defragmentation that has ended. Call it after publishing: the next request
     /// of such a client must see the new size of the files, or that the disk is full.
     pub(super) fn report(&mut self) {
-        if let Some((request, is_done)) = self.ended.take() {
-            self.requests.end(request, is_done);
+        if let Some((request, status)) = self.ended.take() {
+            self.requests.end(request, status);
         }
     }
 }

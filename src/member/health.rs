@@ -58,7 +58,9 @@ impl Health {
         for member in driver.members().iter() {
             let id = MemberId(member.id);
             let mut lacks_reserve = upkeep.space.lacks_reserve();
-            voters += u32::from(!member.is_learner);
+            if !member.is_learner {
+                voters += 1;
+            }
             if let Some(peer) = reached(world, settings, id) {
                 lacks_reserve = peer.condition.is_some_and(|it| it.lacks_reserve);
                 surroundings.reached.insert(id, (peer.priority, peer.condition));
@@ -67,8 +69,13 @@ impl Health {
                 surroundings.unreached.push(id);
                 continue;
             }
-            reach += u32::from(!member.is_learner);
-            without_reserve += u32::from(!member.is_learner && lacks_reserve);
+            if member.is_learner {
+                continue;
+            }
+            reach += 1;
+            if lacks_reserve {
+                without_reserve += 1;
+            }
         }
         self.refuses_growth = without_reserve > 0 && reach - without_reserve <= voters / 2;
         let Condition { is_stopping, .. } = self.condition;

@@ -47,7 +47,10 @@ impl Identifier {
         let disks: Vec<(MemberId, DiskId)> =
             unrecorded.filter_map(|id| Some((id, world.disk_of(id)?))).collect();
         if members.log().is_some() {
-            return (!disks.is_empty()).then(|| Identify::default().with_disks(disks));
+            if disks.is_empty() {
+                return None;
+            }
+            return Some(Identify::default().with_disks(disks));
         }
         let timeline = Timeline::from_random(self.random.draw());
         let next = match members.history() {

@@ -133,7 +133,11 @@ impl Leases {
     ) {
         let lessor = &mut self.lessor;
         match (driver.node().leads(), lessor.leads()) {
-            (true, true) => changes.iter().for_each(|change| lessor.apply_change(now, *change)),
+            (true, true) => {
+                for change in changes {
+                    lessor.apply_change(now, *change);
+                }
+            }
             (true, false) => {
                 let term = driver.node().term();
                 let view = driver.published();

@@ -220,11 +220,11 @@ impl<W: World> Member<W> {
                 self.proposals.push(since, Owner::Shard { shard, key }, batch);
             }
             ShardRequest::ChangeMembers { key, change } => {
-                self.membership.queue(now, (shard, key), change);
+                self.membership.queue(now, shard, key, change);
             }
             ShardRequest::MoveLeader { key, to } => {
                 let Self { world, settings, driver, .. } = self;
-                self.membership.transfers.begin(world, settings, driver, (shard, key), to);
+                self.membership.transfers.begin(world, settings, driver, shard, key, to);
             }
             ShardRequest::ReadIndex { key } => self.reads.push(now, Purpose::Reads { shard, key }),
             ShardRequest::Leases(requests) => {
@@ -339,10 +339,11 @@ impl<W: World> Member<W> {
             let may_leave = self.membership.is_refused() || !self.driver.node().is_leaving();
             let end = if may_leave { End::Removed } else { End::Stopped };
             let is_over = (is_signalled || end == End::Removed) && self.is_disk_idle();
-            return is_over.then(|| {
-                self.world.send(self.driver.leave_now());
-                end
-            });
+            if !is_over {
+                return None;
+            }
+            self.world.send(self.driver.leave_now());
+            return Some(end);
         }
         let Self { world, settings, driver, stopping, upkeep, leases, .. } = self;
         let has_settled = !driver.node().leads()
@@ -352,7 +353,7 @@ impl<W: World> Member<W> {
             && stopping.has_transferred(world, settings, driver)
             && stopping.has_last_checkpoint(world, driver, upkeep)
             && self.is_idle();
-        is_over.then_some(End::Stopped)
+        if is_over { Some(End::Stopped) } else { None }
     }
 
     /// Whether [`Member::stop`] has started work that needs another [`Member::pass`], since the last call of this method.

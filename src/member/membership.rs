@@ -95,7 +95,7 @@ impl Membership {
     }
 
     /// Queues a membership change that a shard has requested.
-    pub(super) fn queue(&mut self, now: Instant, (shard, key): (usize, Key), batch: Bytes) {
+    pub(super) fn queue(&mut self, now: Instant, shard: usize, key: Key, batch: Bytes) {
         self.wanted.push_back(Change { since: now, shard, key, batch, refused: None });
     }
 

@@ -128,7 +128,7 @@ impl<W: World> Member<W> {
                 || self.driver.published().applied() == self.driver.applied(),
             "invariant: applied entries are published before the responses"
         );
-        let timing = self.measure_commit(&applied);
+        let (published_at, apply_time) = self.measure_commit(&applied);
         if applied.has_member_changes {
             self.update_peer_connections();
         }
@@ -137,7 +137,7 @@ impl<W: World> Member<W> {
         next.is_now |= !applied.not_applied.is_empty();
         let failed = self.proposals.requeue(std::mem::take(&mut applied.not_applied));
         self.fail(failed, Unavailable::LeaderFailed);
-        self.respond_to_waiters(applied, timing);
+        self.respond_to_waiters(applied, published_at, apply_time);
         self.leases.respond(&self.world);
         let notices = self.peers.notices.release(self.world.now());
         if !notices.is_empty() {
@@ -310,13 +310,19 @@ impl<W: World> Member<W> {
     }
 
     /// Responds for the proposals that were applied or lost, and for the reads whose read index is applied.
-    fn respond_to_waiters(&mut self, applied: Applied, timing: (Instant, Duration)) {
+    fn respond_to_waiters(
+        &mut self,
+        applied: Applied,
+        published_at: Instant,
+        apply_time: Duration,
+    ) {
         if !applied.logins.is_empty() {
             self.world.update_tokens(applied.logins);
         }
         for (Proposal { parts, origin }, outcomes) in applied.outcomes {
             let stages = origin.as_ref().map(|origin| {
-                Stages::of(origin, timing, &self.timings.writes, self.driver.node().is_alone())
+                let is_alone = self.driver.node().is_alone();
+                Stages::of(origin, published_at, apply_time, &self.timings.writes, is_alone)
             });
             if let Some(stages) = stages {
                 self.world.measure(Measurement::Stages { stages, requests: outcomes.len() });

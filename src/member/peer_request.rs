@@ -247,11 +247,13 @@ impl HistoryHash {
     }
 
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
-        (bytes.len() == 20).then(|| Self {
-            hash: bytes.get_u32_le(),
-            compacted: bytes.get_i64_le(),
-            revision: bytes.get_i64_le(),
-        })
+        if bytes.len() != 20 {
+            return None;
+        }
+        let hash = bytes.get_u32_le();
+        let compacted = bytes.get_i64_le();
+        let revision = bytes.get_i64_le();
+        Some(Self { hash, compacted, revision })
     }
 }
 

@@ -76,8 +76,10 @@ impl Prefetch {
             self.entries.begun.front().is_none_or(|it| it.index.0 == driver.applied().0 + 1),
             "invariant: prefetched entries begin after the last applied one"
         );
-        let unseen = self.is_on.then(|| self.entries.next(driver.applied()));
-        let held = self.entries.first_unready().or(unseen);
+        let held = match self.entries.first_unready() {
+            None if self.is_on => Some(self.entries.next(driver.applied())),
+            unready => unready,
+        };
         driver.apply_queue().set_limit(Index(held.map_or(u64::MAX, |index| index.0 - 1)));
     }
 
@@ -115,7 +117,7 @@ impl Prefetch {
         };
         self.entries.done(index, term);
         let is_needed = driver.unapplied_entry(index).is_some_and(|it| it.term == term.0);
-        if let Some(prepared) = prepared.filter(|_| is_needed) {
+        if is_needed && let Some(prepared) = prepared {
             driver.apply_queue().add_prepared(index, term, prepared);
         }
     }

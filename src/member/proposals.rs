@@ -130,7 +130,9 @@ impl Proposals {
         let (taken, left) = std::mem::take(&mut self.queue).into_iter().partition(is_taken);
         self.queue = left;
         let taken: VecDeque<Queued> = taken;
-        taken.iter().for_each(|queued| self.uncount(&queued.batch));
+        for queued in &taken {
+            self.uncount(&queued.batch);
+        }
         self.check_counts();
         taken.into_iter().flat_map(|queued| queued.parts).collect()
     }
@@ -203,13 +205,13 @@ impl Proposals {
         let mut failed = Vec::new();
         for Proposal { parts, origin } in lost.into_iter().rev() {
             let is_of_clients = parts.iter().all(|part| matches!(part.owner, Owner::Shard { .. }));
-            match origin.filter(|_| is_of_clients) {
-                Some(Origin { queued: since, entry, .. }) => {
+            match origin {
+                Some(Origin { queued: since, entry, .. }) if is_of_clients => {
                     let requests = parts.iter().map(|part| part.requests).sum();
                     let batch = BatchBuilder::of_entry(&entry, requests);
                     self.put_back(Queued { since, parts, batch });
                 }
-                None => failed.extend(parts),
+                _ => failed.extend(parts),
             }
         }
         failed

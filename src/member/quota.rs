@@ -68,8 +68,12 @@ impl QuotaWatch {
     /// Compares `in_use` bytes with the quota's warning level. Returns whether to warn now, or `None` if that has not changed.
     fn update_usage(&mut self, quota: Quota, in_use: u64) -> Option<bool> {
         let percentage = if self.is_nearly_used { WARNING_OVER } else { WARNING };
-        let is_so = quota.bytes().is_some_and(|bytes| in_use >= bytes / 100 * percentage);
-        (std::mem::replace(&mut self.is_nearly_used, is_so) != is_so).then_some(is_so)
+        let is_nearly_used = quota.bytes().is_some_and(|bytes| in_use >= bytes / 100 * percentage);
+        if is_nearly_used == self.is_nearly_used {
+            return None;
+        }
+        self.is_nearly_used = is_nearly_used;
+        Some(is_nearly_used)
     }
 
     fn may_disarm(&mut self, now: Instant) -> bool {

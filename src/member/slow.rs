@@ -35,7 +35,9 @@ impl SlowEntry {
     pub(super) fn of(origin: Origin, stages: Stages, slow_request: Duration) -> Option<Self> {
         // Use half of the slow-request threshold: `took` omits the time before a request reached the log shard's queue.
         let took = stages.published.duration_since(origin.queued);
-        let is_slow = took > slow_request / 2;
-        is_slow.then_some(Self { entry: origin.entry, first: 0, stages })
+        if took <= slow_request / 2 {
+            return None;
+        }
+        Some(Self { entry: origin.entry, first: 0, stages })
     }
 }

@@ -23,7 +23,7 @@ use urd_store::Store;
 use urd_store::storage::Import;
 use urd_wal::disk::Disk;
 
-use crate::defragmentation::Defragmentation;
+use crate::defragmentation::{Defragmentation, DefragmentationStatus};
 use crate::failure::Failure;
 use crate::raft::received_snapshot;
 use crate::repair::Orders;
@@ -92,7 +92,7 @@ impl<D: Disk> Snapshots<D> {
         self.is_installing = true;
         world.measure(Measurement::Installing(true));
         // A running defragmentation counts as completed: the snapshot replaces the files that it would merge.
-        defragmentation.end(world, driver, true);
+        defragmentation.end(world, driver, DefragmentationStatus::Done);
         world.spawn(async move {
             let installed = incoming.install().await;
             let installed = installed.map(|engine| Box::new(Installed { message, engine }));

@@ -26,7 +26,8 @@ impl Stages {
     /// Splits an entry's latency into stages. It became visible at `published`; applying and publishing it took `apply`.
     pub(super) fn of(
         origin: &Origin,
-        (published, apply): (Instant, Duration),
+        published: Instant,
+        apply: Duration,
         writes: &WriteTimes,
         is_alone: bool,
     ) -> Self {

@@ -64,7 +64,8 @@ impl Search {
         world: &impl World,
         settings: &Settings,
         driver: &MemberDriver<impl Disk>,
-        (suspect, own): (MemberId, Condition),
+        suspect: MemberId,
+        own: Condition,
     ) -> Self {
         // The voters notice the loss of the leader at different times, so their reach would give each another order.
         let place = |condition, priority, id| {
@@ -131,7 +132,7 @@ impl Suspicion {
             && reaches_majority(world, settings, driver)
         {
             self.has_begun = true;
-            self.search = Some(Search::new(world, settings, driver, (settings.member, own)));
+            self.search = Some(Search::new(world, settings, driver, settings.member, own));
         }
         if let Some(leader) = driver.node().leader() {
             if !self.suspects(world, settings, driver, leader) {
@@ -144,7 +145,7 @@ impl Suspicion {
                 let cause =
                     if world.is_gone(leader) { "accepts no connections" } else { "is silent" };
                 tracing::info!(%leader, "the leader {cause}: looking for another one");
-                self.search = Some(Search::new(world, settings, driver, (leader, own)));
+                self.search = Some(Search::new(world, settings, driver, leader, own));
             }
         }
         let Some(search) = &mut self.search else { return Ok(None) };

@@ -29,7 +29,8 @@ impl Transfers {
         world: &impl World,
         settings: &Settings,
         driver: &mut MemberDriver<impl Disk>,
-        (shard, key): (usize, Key),
+        shard: usize,
+        key: Key,
         to: MemberId,
     ) {
         let outcome = if !driver.node().leads() {
@@ -56,7 +57,8 @@ impl Transfers {
         let is_over = |it: &mut Transfer| leader == Some(it.to) || now >= it.until;
         for Transfer { to, shard, key, .. } in self.0.extract_if(.., is_over) {
             let has_moved = leader == Some(to);
-            let outcome = has_moved.then_some(()).ok_or(Unavailable::TransferTimedOut.into());
+            let outcome =
+                if has_moved { Ok(()) } else { Err(Unavailable::TransferTimedOut.into()) };
             world.respond(shard, Response::LeaderMoved { key, outcome });
         }
     }

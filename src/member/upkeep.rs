@@ -9,7 +9,7 @@ use urd_store::{Statistics, storage};
 use urd_wal::disk::Disk;
 
 use crate::checkpoints::Checkpoints;
-use crate::defragmentation::{Defragmentation, Requests};
+use crate::defragmentation::{Defragmentation, DefragmentationStatus, Requests};
 use crate::disk_space::DiskSpace;
 use crate::failure::Failure;
 use crate::quota::QuotaWatch;
@@ -77,7 +77,8 @@ impl<D: Disk> Upkeep<D> {
                 merges: !is_ending && self.may_merge(now, &sizes),
             };
             let Some(job) = driver.next_job(wanted) else {
-                return (pending != compacted).then(|| now + WATCHERS_PATIENCE);
+                let waits_for_watchers = pending != compacted;
+                return if waits_for_watchers { Some(now + WATCHERS_PATIENCE) } else { None };
             };
             let disk = self.disk.clone();
             match job.kind() {
@@ -128,10 +129,12 @@ impl<D: Disk> Upkeep<D> {
             }
             Ok(finished) if kind == Kind::Compaction => {
                 let (first, last) = self.compaction.expect("invariant: the compaction was begun");
-                let is_done = driver.store().pending_compaction().is_none();
-                self.compaction.take_if(|_| is_done);
                 let took = now.duration_since(last);
-                let ended = is_done.then(|| now.duration_since(first));
+                let mut ended = None;
+                if driver.store().pending_compaction().is_none() {
+                    self.compaction = None;
+                    ended = Some(now.duration_since(first));
+                }
                 world.measure(Measurement::Compaction { took, changes: finished.removed, ended });
             }
             Ok(_) | Err(storage::Failure::Canceled) => {}
@@ -145,12 +148,12 @@ impl<D: Disk> Upkeep<D> {
                     tracing::warn!("no space for a merge of files, trying again later: {full}");
                     self.merges_from = Some(now + limits::CHECKPOINT_RETRY);
                 }
-                self.defragmentation.end(world, driver, false);
+                self.defragmentation.end(world, driver, DefragmentationStatus::DiskFull);
             }
             Err(failure) => return Err(failure.into()),
         }
         if !driver.store().engine().is_defragmenting() {
-            self.defragmentation.end(world, driver, true);
+            self.defragmentation.end(world, driver, DefragmentationStatus::Done);
         }
         Ok(())
     }

@@ -227,9 +227,12 @@ impl ConnectionGuard {
             shared.non_members.set(shared.non_members.get() + 1);
         }
         let since = Instant::now();
-        let control_of = peer.filter(|_| hello.purpose == Purpose::Control).map(Rc::clone);
-        if let Some(peer) = &control_of {
+        let mut control_of = None;
+        if hello.purpose == Purpose::Control
+            && let Some(peer) = peer
+        {
             peer.liveness.begin_incoming(since);
+            control_of = Some(Rc::clone(peer));
         }
         Self { shared: Rc::clone(shared), is_member, control_of, since }
     }
@@ -269,8 +272,9 @@ async fn take_messages(
                 let message = message::decode(&body, peer.id, shared.options.member)
                     .map_err(frame::Malformed::from)?;
                 let Some(message) = message else { continue };
-                let is_append = message.get_msg_type() == MessageType::MsgAppend;
-                peer.traffic.borrow_mut().received_appends += u64::from(is_append);
+                if message.get_msg_type() == MessageType::MsgAppend {
+                    peer.traffic.borrow_mut().received_appends += 1;
+                }
                 shared.handler.message(message);
             }
             Kind::Card => {

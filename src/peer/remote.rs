@@ -89,7 +89,9 @@ impl Remote {
         let queue = if is_bulk { &self.bulk } else { &self.control };
         let options = &shared.options;
         if queue.push(message, options.queue_messages_max, options.queue_bytes_max) {
-            self.traffic.borrow_mut().sent_appends += u64::from(is_append);
+            if is_append {
+                self.traffic.borrow_mut().sent_appends += 1;
+            }
             return true;
         }
         self.traffic.borrow_mut().dropped_messages += 1;

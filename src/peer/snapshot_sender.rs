@@ -42,7 +42,8 @@ impl Sender<'_> {
     /// Sends a frame, and waits up to `time` for a response of kind `expected`. Reconnects and resends if the connection breaks.
     async fn exchange(
         &mut self,
-        (kind, body): (Kind, &[u8]),
+        kind: Kind,
+        body: &[u8],
         expected: Kind,
         time: Duration,
     ) -> Result<(), SnapshotError> {
@@ -88,7 +89,9 @@ impl Sender<'_> {
     }
 
     async fn resume(&mut self) -> Result<(), Ended> {
-        (self.reader, self.writer) = connect(self.shared, self.peer).await?;
+        let (reader, writer) = connect(self.shared, self.peer).await?;
+        self.reader = reader;
+        self.writer = writer;
         let body = |out: &mut Vec<u8>| {
             out.extend_from_slice(&self.acknowledged.to_le_bytes());
             out.extend_from_slice(&self.header);
@@ -125,11 +128,11 @@ pub(super) async fn send(
         };
         assert!(chunk.len() <= limits::PEER_SNAPSHOT_CHUNK_BYTES, "a chunk is too long");
         sender
-            .exchange((Kind::Chunk, &chunk), Kind::ChunkAck, limits::PEER_SNAPSHOT_STALL_MAX)
+            .exchange(Kind::Chunk, &chunk, Kind::ChunkAck, limits::PEER_SNAPSHOT_STALL_MAX)
             .await?;
         sender.acknowledged += 1;
     }
-    sender.exchange((Kind::End, &[]), Kind::Outcome, PEER_INSTALL_TIMEOUT).await?;
+    sender.exchange(Kind::End, &[], Kind::Outcome, PEER_INSTALL_TIMEOUT).await?;
     transfer.succeeded();
     Ok(())
 }

@@ -116,7 +116,7 @@ impl Member {
 
     /// Uses TLS if the address requires it.
     fn at(address: Address, listener: TcpListener, options: Options) -> Self {
-        let identity = options.identity.clone().filter(|_| address.is_encrypted);
+        let identity = if address.is_encrypted { options.identity.clone() } else { None };
         let recorder: Rc<Recorder> = Rc::default();
         let transport =
             Transport::start(options, Rc::new(Rc::clone(&recorder)), Rc::new(super::Anonymous));

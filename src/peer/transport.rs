@@ -79,7 +79,9 @@ impl Transport {
             // Report unreachable peers from a new task: callers rely on `Transport`'s methods never calling back synchronously.
             let shared = Rc::clone(&self.shared);
             runtime::spawn_local(async move {
-                unreachable.into_iter().for_each(|peer| shared.handler.unreachable(peer));
+                for peer in unreachable {
+                    shared.handler.unreachable(peer);
+                }
             })
             .detach();
         }
@@ -146,7 +148,9 @@ impl Transport {
     /// From now on, talks only to peers that understand `version`. Call it before sending entries that need this version.
     pub fn require_version(&self, version: Version) {
         if self.shared.required.replace(version) != version {
-            self.peers.0.borrow().values().for_each(|peer| peer.wake_connections());
+            for peer in self.peers.0.borrow().values() {
+                peer.wake_connections();
+            }
         }
     }
 
@@ -195,7 +199,9 @@ impl Transport {
     /// Reports this member's condition to all peers, now and on later connections.
     pub fn report_condition(&self, condition: Condition) {
         if self.shared.condition.replace(Some(condition)) != Some(condition) {
-            self.peers.0.borrow().values().for_each(|peer| peer.control.wake.notify_one());
+            for peer in self.peers.0.borrow().values() {
+                peer.control.wake.notify_one();
+            }
         }
     }
 

@@ -100,9 +100,10 @@ impl Pressure {
         self.looked = Some(look.at);
         let window = look.since(*self.window.get_or_insert(look));
         let updated = |last: Option<Look>, begins: bool, lasts: fn(&Growth) -> bool| match last {
-            None => begins.then_some(look),
+            None if begins => Some(look),
             Some(last) if lasts(&look.since(last)) => Some(look),
-            Some(last) => (look.since(last).time < QUIET).then_some(last),
+            Some(last) if look.since(last).time < QUIET => Some(last),
+            _ => None,
         };
         self.read = updated(self.read, window.faults >= FAULTS_TO_BEGIN, |since| since.reads > 0);
         let begins = self.is_on() && window.has_frequent_reads();
@@ -133,7 +134,7 @@ pub struct Prefetcher {
 impl Prefetcher {
     /// Creates the thread pool for prefetching. `cpus` has the CPU of each shard, the log shard's first.
     pub fn new(cpus: &[usize]) -> Self {
-        let others = &cpus[usize::from(limits::is_log_shard_dedicated(cpus.len()))..];
+        let others = if limits::is_log_shard_dedicated(cpus.len()) { &cpus[1..] } else { cpus };
         Self {
             pressure: Cell::default(),
             pages: Pool::new("urd-prefetch", PREFETCH_THREADS, others.to_vec()),

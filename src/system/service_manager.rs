@@ -55,7 +55,7 @@ impl ServiceManager {
 
     /// How long the member may go without [`Self::ping_watchdog`], if there is a watchdog.
     pub fn watchdog(&self) -> Option<Duration> {
-        self.watchdog.filter(|_| self.socket.is_some())
+        if self.socket.is_some() { self.watchdog } else { None }
     }
 
     /// Sends `STATUS=` with what the starting member waits for, once the start has taken `SILENCE_MAX`.
@@ -118,7 +118,8 @@ mod tests {
 
     fn manager(socket: &str, watchdog: &[(&str, &str)]) -> ServiceManager {
         ServiceManager::new(|name| match name {
-            "NOTIFY_SOCKET" => Some(socket.into()).filter(|_| !socket.is_empty()),
+            "NOTIFY_SOCKET" if socket.is_empty() => None,
+            "NOTIFY_SOCKET" => Some(socket.into()),
             name => {
                 watchdog.iter().find(|(known, _)| *known == name).map(|(_, value)| value.into())
             }

@@ -151,8 +151,8 @@ mod tests {
         let long = Duration::from_secs(60);
         let short = Duration::from_millis(1);
         let stop = Stop::default();
-        let mut attempts = 0..3;
-        let third = stop.retry(long, || (attempts.next() == Some(2)).then_some("third"));
+        let mut attempts = [None, None, Some("third")].into_iter();
+        let third = stop.retry(long, || attempts.next().unwrap());
         assert_eq!(third.unwrap(), Some("third"));
         assert_eq!(stop.retry(short, || None::<()>).unwrap(), None);
         assert!(matches!(stopped().retry(long, || None::<()>), Err(SystemError::Stopped)));

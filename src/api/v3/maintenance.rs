@@ -9,6 +9,7 @@ use urd_base::history::History;
 use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_base::version::ETCD_VERSION;
+use urd_member::defragmentation::DefragmentationStatus;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
@@ -133,10 +134,10 @@ async fn defragment<N: Upkeep>(
         if node.is_draining() {
             return Err(Unavailable::Stopped.into());
         }
-        match node.defragmented(number) {
-            Some(true) => return Ok(Encoded::new(&DefragmentResponse::default())),
-            Some(false) => return Err(Unavailable::DiskFull.into()),
-            None => node.sleep(DEFRAGMENTED_INTERVAL).await,
+        match node.defragmentation_status(number) {
+            DefragmentationStatus::Done => return Ok(Encoded::new(&DefragmentResponse::default())),
+            DefragmentationStatus::DiskFull => return Err(Unavailable::DiskFull.into()),
+            DefragmentationStatus::Running => node.sleep(DEFRAGMENTED_INTERVAL).await,
         }
     }
     Err(CANCELLED)

@@ -91,9 +91,9 @@ impl Card {
         let marks = &self.marks.newest[self.marks.newest.len().saturating_sub(MARKS_MAX)..];
         out.put_u32_le(u32::try_from(marks.len()).expect("invariant: there are MARKS_MAX at most"));
         for mark in marks {
-            [mark.index, mark.term, mark.number]
-                .into_iter()
-                .for_each(|number| out.put_u64_le(number));
+            out.put_u64_le(mark.index);
+            out.put_u64_le(mark.term);
+            out.put_u64_le(mark.number);
         }
     }
 

@@ -144,7 +144,10 @@ impl Newcomer {
     /// changed since the founding.
     pub fn cluster(&self) -> Option<ClusterId> {
         let takes_any = self.plan.role == Role::Joiner || self.plan.rejoins;
-        (!takes_any || self.record.seed.is_some()).then_some(self.plan.identity.cluster)
+        if takes_any && self.record.seed.is_none() {
+            return None;
+        }
+        Some(self.plan.identity.cluster)
     }
 
     /// Begins an attempt: asks all other founders for their state.

@@ -198,7 +198,9 @@ fn no_lease_ends_before_its_holder_was_told() {
             match rng.u8(..10) {
                 0 => {
                     // The entry under way reaches the log, or not.
-                    if let Some(entry) = entry.take().filter(|_| rng.bool()) {
+                    if let Some(entry) = entry.take()
+                        && rng.bool()
+                    {
                         bench.apply(entry);
                     }
                     bench.restart();

@@ -131,7 +131,8 @@ impl<T> Wheel<T> {
         if first == ring {
             return;
         }
-        (self.node(ring).next, self.node(ring).previous) = (ring, ring);
+        self.node(ring).next = ring;
+        self.node(ring).previous = ring;
         let before = std::mem::replace(&mut self.node(REACHED).previous, last);
         self.node(before).next = first;
         self.node(first).previous = before;

@@ -31,7 +31,7 @@ pub use self::stall::Disks;
 pub use self::state::Prepared;
 pub use self::writes::LogWriter;
 
-use urd_base::ids::{Index, MemberId};
+use urd_base::ids::{Index, MemberId, Term};
 use urd_base::limits::WINDOW_BYTES_MAX;
 use urd_store::history::Mark;
 use urd_store::members::{Member, Members};
@@ -83,7 +83,8 @@ pub struct Driver<D: Disk, P, R> {
 /// Loads the unapplied log entries into memory (`window`), and applies the committed ones. Returns the bytes loaded.
 fn replay_log<D: Disk>(
     entries: &Entries<'_, D>,
-    (committed, window_entries): (u64, usize),
+    committed: Index,
+    window_entries: usize,
     window: &mut Window,
     store: &mut Store,
     observer: &mut Option<Box<dyn ApplyObserver>>,
@@ -95,7 +96,7 @@ fn replay_log<D: Disk>(
     replay::replay(entries, entries.last(), store, |store, entry| {
         bytes += entry.data.len();
         window.append(std::slice::from_ref(&entry));
-        if entry.index <= committed {
+        if entry.index <= committed.0 {
             replay::apply(store, entry.clone())?;
             replay::observe(store, &entry, observer);
             // Drop applied entries from memory, except for the newest ones, which lagging followers may need.
@@ -129,7 +130,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     ) -> Result<Self, Fatal> {
         let entries = log.entries();
         let mut hard_state = replay::hard_state(&entries, recovered.hard_state.as_deref(), &store)?;
-        let checkpoint = (store.applied().0, store.term().0);
+        let checkpoint = store.applied();
         if !replay::follows(&entries, &store)? {
             // The member crashed just after it installed a snapshot, so its log is older than its store. Restart the log after
             // the snapshot's index. The next log write makes that restart durable.
@@ -140,20 +141,26 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if options.force_new_cluster {
             hard_state.commit = hard_state.commit.max(last);
         }
-        let mut window = Window::new(checkpoint);
-        let limits = (hard_state.commit, options.window_entries);
-        let bytes = replay_log(&entries, limits, &mut window, &mut store, &mut observer)?;
+        let mut window = Window::new(checkpoint, store.term());
+        let committed = Index(hard_state.commit);
+        let bytes = replay_log(
+            &entries,
+            committed,
+            options.window_entries,
+            &mut window,
+            &mut store,
+            &mut observer,
+        )?;
         let log_size = LogSize { entries: last.saturating_sub(checkpoint.0), bytes };
         let mut changes = ClusterChanges::default();
         changes.append(&window.after(store.applied().0));
         let (stage, conf_state) = removal::at_start(options.member, &store);
         let writer = LogWriter::new(log, &hard_state);
-        let committed = Index(hard_state.commit);
         window.set_initial_state(hard_state, conf_state);
         let config = options.raft_config(store.applied().0);
         let node =
             Node { raw: RawNode::new(&config, window, &logging::logger())?, stage, last_leader: 0 };
-        let queue = ApplyQueue::new((node.raw.raft.raft_log.last_term(), last));
+        let queue = ApplyQueue::new(Term(node.raw.raft.raft_log.last_term()), Index(last));
         let mut driver = Self {
             node,
             writer,
@@ -376,7 +383,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Records a completed log write, and returns the messages that waited for it. Call [`Driver::advance`] next.
     pub fn write_completed(&mut self, completed: Completed) -> Vec<Message> {
         let (ready, messages) = self.writer.complete(completed);
-        if let Some(ready) = ready.filter(|_| !self.node.has_stopped()) {
+        if let Some(ready) = ready
+            && !self.node.has_stopped()
+        {
             self.node.raw.on_persist_ready(ready);
             // Report the applied index to raft-rs now: after a snapshot is installed, there might be no further `Ready`.
             // `Driver::tick` does not tick raft-rs while its applied index lags the snapshot's.

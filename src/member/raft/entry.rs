@@ -116,7 +116,9 @@ pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, MalformedRecord> {
     let (&[term, vote, commit], []) = bytes.as_chunks() else {
         return Err(malformed("wrong length"));
     };
-    let [term, vote, commit] = [term, vote, commit].map(u64::from_le_bytes);
+    let term = u64::from_le_bytes(term);
+    let vote = u64::from_le_bytes(vote);
+    let commit = u64::from_le_bytes(commit);
     if term.max(commit) > NUMBER_MAX {
         return Err(malformed("term or commit index out of range"));
     }
@@ -129,7 +131,8 @@ pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, MalformedRecord> {
 /// # Errors
 /// The log cannot be created or written.
 pub async fn write_log<D: Disk>(
-    (disk, options): (D, urd_wal::Options),
+    disk: D,
+    options: urd_wal::Options,
     base: u64,
     hard_state: &HardState,
     payloads: &[[&[u8]; 2]],

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use urd_base::error::Unavailable;
-use urd_base::ids::MemberId;
+use urd_base::ids::{MemberId, Term};
 
 /// Identifies a proposal in the whole cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,10 @@ impl ProposalId {
 
 /// The encoded membership change that follows the proposal id in a raft entry's `context`. `None` if nothing follows.
 pub(crate) fn change_batch(context: &Bytes) -> Option<Bytes> {
-    (context.len() > ProposalId::BYTES).then(|| context.slice(ProposalId::BYTES..))
+    if context.len() <= ProposalId::BYTES {
+        return None;
+    }
+    Some(context.slice(ProposalId::BYTES..))
 }
 
 /// A proposal whose outcome this member will not learn, with the error for its requests.
@@ -67,7 +70,7 @@ pub(super) struct Pending<P> {
 struct Waiting<P> {
     /// The tick at which the proposal was made.
     tick: u64,
-    term: u64,
+    term: Term,
     /// Whether only the leader of `term` may append the proposal. If that leader did not, it is safe to propose it again.
     is_bound: bool,
     proposal: P,
@@ -100,7 +103,8 @@ impl<P> Pending<P> {
     pub(super) fn insert(
         &mut self,
         id: ProposalId,
-        (tick, term): (u64, u64),
+        tick: u64,
+        term: Term,
         is_bound: bool,
         proposal: P,
     ) {
@@ -140,7 +144,7 @@ impl<P> Pending<P> {
     }
 
     /// Removes the proposals of terms before `term`. Call it once an entry of `term` is applied.
-    pub(super) fn end_former_terms(&mut self, term: u64) -> FormerTerms<P> {
+    pub(super) fn end_former_terms(&mut self, term: Term) -> FormerTerms<P> {
         let mut former = FormerTerms { not_applied: Vec::new(), unknown: Vec::new() };
         while let Some(first) = self.waiting.first_entry()
             && first.get().term < term
@@ -156,7 +160,9 @@ impl<P> Pending<P> {
 
     /// Keeps all waiting proposals from being proposed again: an installed snapshot may contain their entries.
     pub(super) fn unbind_all(&mut self) {
-        self.waiting.values_mut().for_each(|waiting| waiting.is_bound = false);
+        for waiting in self.waiting.values_mut() {
+            waiting.is_bound = false;
+        }
     }
 
     /// Gives up on all proposals, because this member was removed.
@@ -181,7 +187,7 @@ mod tests {
         let mut pending = Pending::new(MemberId(7), 3);
         let ids = proposals.iter().map(|(tick, proposal)| {
             let id = pending.next_id();
-            pending.insert(id, (*tick, tick / 2), false, *proposal);
+            pending.insert(id, *tick, Term(tick / 2), false, *proposal);
             id.to_bytes()
         });
         let ids = ids.collect();
@@ -228,9 +234,9 @@ mod tests {
     #[test]
     fn proposals_of_former_terms_are_given_up() {
         let (mut pending, ids) = pending(&[(2, "a"), (3, "b"), (4, "c")]);
-        assert_eq!(pending.end_former_terms(1).unknown, []);
+        assert_eq!(pending.end_former_terms(Term(1)).unknown, []);
         assert_eq!(pending.take(&ids[0]), Some("a"));
-        assert_eq!(pending.end_former_terms(2).unknown, [(LeaderFailed, "b")]);
+        assert_eq!(pending.end_former_terms(Term(2)).unknown, [(LeaderFailed, "b")]);
         assert_eq!(pending.len(), 1);
     }
 
@@ -239,21 +245,21 @@ mod tests {
         let mut pending = Pending::new(MemberId(7), 3);
         for (proposal, is_bound) in [("a", true), ("b", false), ("c", true)] {
             let id = pending.next_id();
-            pending.insert(id, (1, 1), is_bound, proposal);
+            pending.insert(id, 1, Term(1), is_bound, proposal);
         }
-        let former = pending.end_former_terms(2);
+        let former = pending.end_former_terms(Term(2));
         assert_eq!((former.not_applied, former.unknown.len()), (vec!["a", "c"], 1));
 
         let id = pending.next_id();
-        pending.insert(id, (2, 2), true, "d");
+        pending.insert(id, 2, Term(2), true, "d");
         pending.unbind_all();
-        assert_eq!(pending.end_former_terms(3).unknown, [(LeaderFailed, "d")]);
+        assert_eq!(pending.end_former_terms(Term(3)).unknown, [(LeaderFailed, "d")]);
     }
 
     #[test]
     fn the_error_of_an_unknown_outcome_leaves_it_open() {
         let (mut pending, _) = pending(&[(2, "a"), (4, "b"), (6, "c")]);
-        let mut given_up = pending.end_former_terms(2).unknown;
+        let mut given_up = pending.end_former_terms(Term(2)).unknown;
         given_up.extend(pending.expire(5));
         given_up.extend(pending.fail_all());
         assert_eq!(given_up.len(), 3);

@@ -11,6 +11,7 @@ use raft::eraftpb::{
     ConfChangeSingle, ConfChangeV2, ConfState, Entry, HardState, Message, MessageType,
 };
 use raft::{Progress, RawNode, ReadState, StateRole};
+use urd_base::ids::{Index, Term};
 
 use super::window::Window;
 
@@ -37,7 +38,7 @@ struct Unsaved {
 impl Member {
     fn new(voters: &[u64], learners: &[u64]) -> Self {
         let hard_state = HardState { term: FIRST.1, commit: FIRST.0, ..HardState::default() };
-        let mut window = Window::new(FIRST);
+        let mut window = Window::new(Index(FIRST.0), Term(FIRST.1));
         window.set_initial_state(hard_state, conf(voters, learners));
         let config = raft::Config {
             id: 1,
@@ -231,8 +232,8 @@ fn a_sole_voter_that_campaigns_with_entries_that_are_not_durable_panics() {
 #[should_panic(expected = "unexpected error getting unapplied entries")]
 fn a_campaign_after_a_snapshot_that_is_not_durable_panics() {
     let mut member = Member::new(&[1, 2], &[]);
-    member.node.step(snapshot((9, 2), conf(&[1, 2], &[]))).unwrap();
-    member.node.mut_store().restart((9, 2));
+    member.node.step(snapshot(9, 2, conf(&[1, 2], &[]))).unwrap();
+    member.node.mut_store().restart(Index(9), Term(2));
     member.next();
     member.node.campaign().ok();
 }
@@ -254,12 +255,13 @@ fn a_snapshot_is_installed_unless_this_member_has_its_entry_or_is_not_in_its_con
         append.set_entries((2..=5).map(|index| entry(index, 2)).collect());
         member.node.step(append).unwrap();
         member.save();
-        member.node.step(snapshot(at, conf)).unwrap();
+        let (index, term) = at;
+        member.node.step(snapshot(index, term, conf)).unwrap();
         assert_eq!(member.node.snap().is_some(), is_installed, "{at:?}");
     }
 }
 
-fn snapshot((index, term): (u64, u64), conf: ConfState) -> Message {
+fn snapshot(index: u64, term: u64, conf: ConfState) -> Message {
     let mut message = Message { term: 3, ..response(MessageType::MsgSnapshot) };
     let metadata = message.mut_snapshot().mut_metadata();
     metadata.index = index;

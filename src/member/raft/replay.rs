@@ -227,7 +227,7 @@ pub(super) fn observe_applied<D: ReadDisk>(
     for_each_entry(entries, needed.max(entries.first()), applied, |entry| {
         let index = Index(entry.index);
         let term = Term(entry.term);
-        let revision = (index == store.applied()).then(|| store.revision());
+        let revision = if index == store.applied() { Some(store.revision()) } else { None };
         observer.applied(index, term, revision, proposal(&entry), batch_bytes(entry.clone()));
         Ok(())
     })

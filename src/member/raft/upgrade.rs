@@ -45,14 +45,18 @@ impl Upgrade {
             // Assume `PREVIOUS_RELEASE` for a voter that has never started (it has no client URLs), so that a new cluster need
             // not wait for it. New clusters have no learners, so an unconnected learner still prevents the upgrade.
             let is_new = has_quorum && !member.is_learner && member.client_ur_ls.is_empty();
-            highest(MemberId(member.id)).or(is_new.then_some(PREVIOUS_RELEASE))
+            match highest(MemberId(member.id)) {
+                None if is_new => Some(PREVIOUS_RELEASE),
+                known => known,
+            }
         });
         // The highest version that all members understand. A member that is down gives `None`, which prevents an upgrade.
         let all = all.min().flatten();
         let higher = all.filter(|all| *all > members.version() && all.has(Feature::ClusterVersion));
         match (higher, self.seen) {
             (Some(higher), Some((seen, since))) if seen == higher => {
-                (now.duration_since(since) >= self.after).then_some(higher)
+                let has_lasted = now.duration_since(since) >= self.after;
+                if has_lasted { Some(higher) } else { None }
             }
             _ => {
                 self.seen = higher.map(|higher| (higher, now));

@@ -8,13 +8,16 @@ use std::collections::VecDeque;
 
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
+use urd_base::ids::{Index, Term};
 
 /// The unapplied entries and the newest applied ones, which raft-rs reads from memory.
 #[derive(Debug, Default)]
 pub(super) struct Window {
-    /// Index and term of the entry before the first one in memory; (0, 0) at the start of the log. Invariant: `entries[i].index
-    /// == base.0 + 1 + i`.
-    base: (u64, u64),
+    /// Index of the entry before the first one in memory; 0 at the start of the log.
+    /// Invariant: `entries[i].index == base_index + 1 + i`.
+    base_index: u64,
+    /// Term of the entry at `base_index`.
+    base_term: u64,
     entries: VecDeque<Entry>,
     /// Bytes of data in `entries`.
     bytes: usize,
@@ -24,14 +27,15 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// An empty window after the entry `base` (index and term).
-    pub(super) fn new(base: (u64, u64)) -> Self {
-        Self { base, ..Self::default() }
+    /// An empty window after the entry with `index` and `term`.
+    pub(super) fn new(index: Index, term: Term) -> Self {
+        Self { base_index: index.0, base_term: term.0, ..Self::default() }
     }
 
-    /// Empties the window after the installation of a snapshot, whose last entry is `base` (index and term).
-    pub(super) fn restart(&mut self, base: (u64, u64)) {
-        self.base = base;
+    /// Empties the window after the installation of a snapshot, whose last entry has `index` and `term`.
+    pub(super) fn restart(&mut self, index: Index, term: Term) {
+        self.base_index = index.0;
+        self.base_term = term.0;
         self.entries.clear();
         self.bytes = 0;
     }
@@ -41,7 +45,7 @@ impl Window {
         let Some(first) = entries.first() else { return };
         let keep = first
             .index
-            .checked_sub(self.base.0 + 1)
+            .checked_sub(self.base_index + 1)
             .expect("invariant: applied entries are never replaced");
         let keep = usize::try_from(keep).expect("invariant: the window fits in memory");
         assert!(keep <= self.entries.len(), "invariant: no gap before entry {}", first.index);
@@ -60,7 +64,8 @@ impl Window {
         while (self.entries.len() > entries_max || self.bytes > bytes_max)
             && let Some(removed) = self.entries.pop_front_if(|front| front.index <= applied)
         {
-            self.base = (removed.index, removed.term);
+            self.base_index = removed.index;
+            self.base_term = removed.term;
             self.bytes -= removed.data.len();
         }
         self.check();
@@ -68,13 +73,14 @@ impl Window {
 
     /// The entries after `index`. Panics if one of them has already been dropped from memory.
     pub(super) fn after(&self, index: u64) -> Vec<Entry> {
-        let skip = index.checked_sub(self.base.0).expect("invariant: the window has the entries");
+        let skip =
+            index.checked_sub(self.base_index).expect("invariant: the window has the entries");
         let skip = usize::try_from(skip).expect("invariant: the window fits in memory");
         self.entries.range(skip.min(self.entries.len())..).cloned().collect()
     }
 
     pub(super) fn get(&self, index: u64) -> Option<&Entry> {
-        self.entries.get(usize::try_from(index.checked_sub(self.base.0 + 1)?).ok()?)
+        self.entries.get(usize::try_from(index.checked_sub(self.base_index + 1)?).ok()?)
     }
 
     /// Sets the hard state and the configuration that raft-rs reads when it starts.
@@ -84,7 +90,7 @@ impl Window {
 
     /// The index of the entry before the first one in memory.
     pub(super) fn base_index(&self) -> u64 {
-        self.base.0
+        self.base_index
     }
 
     /// Total size of the data of the raft entries that are kept in memory.
@@ -100,22 +106,22 @@ impl Window {
     }
 
     fn last(&self) -> u64 {
-        self.base.0 + self.entries.len() as u64
+        self.base_index + self.entries.len() as u64
     }
 
     fn position(&self, index: u64) -> Result<usize, raft::Error> {
-        if index <= self.base.0 {
+        if index <= self.base_index {
             return Err(StorageError::Compacted.into());
         }
         if index > self.last() {
             return Err(StorageError::Unavailable.into());
         }
-        usize::try_from(index - self.base.0 - 1).map_err(|_| StorageError::Unavailable.into())
+        usize::try_from(index - self.base_index - 1).map_err(|_| StorageError::Unavailable.into())
     }
 
     fn check(&self) {
         debug_assert!(
-            self.entries.front().is_none_or(|entry| entry.index == self.base.0 + 1),
+            self.entries.front().is_none_or(|entry| entry.index == self.base_index + 1),
             "invariant: the first entry follows the base"
         );
         debug_assert!(
@@ -157,14 +163,14 @@ impl Storage for Window {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        if index == self.base.0 {
-            return Ok(self.base.1);
+        if index == self.base_index {
+            return Ok(self.base_term);
         }
         Ok(self.entries[self.position(index)?].term)
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.base.0 + 1)
+        Ok(self.base_index + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {
@@ -192,7 +198,7 @@ mod tests {
     }
 
     fn window() -> Window {
-        Window::new((0, 0))
+        Window::new(Index(0), Term(0))
     }
 
     fn context() -> GetEntriesContext {
@@ -248,7 +254,7 @@ mod tests {
     fn a_window_restarts_after_a_snapshot() {
         let mut window = window();
         window.append(&[entry(1, 1, 1), entry(2, 1, 1), entry(3, 1, 1)]);
-        window.restart((9, 4));
+        window.restart(Index(9), Term(4));
         assert_eq!((window.first_index().unwrap(), window.last_index().unwrap()), (10, 9));
         assert_eq!(window.term(9).unwrap(), 4);
         window.append(&[entry(10, 4, 1)]);

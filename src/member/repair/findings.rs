@@ -58,10 +58,13 @@ impl LogState {
     /// retains the entries that this member needs after the snapshot.
     pub(super) fn snapshots(&self) -> Vec<Wanted> {
         let of = |floor| [true, false].map(|of_leader| Wanted::Snapshot { floor, of_leader });
+        let mut snapshots: Vec<Wanted> = self.floor().into_iter().flat_map(of).collect();
         // As the last resort for a damaged log, ask the leader to commit a new entry and then send a snapshot. If the entries
         // that survived here were never committed, no peer may have a snapshot that reaches up to them.
-        let fresh = (!matches!(self, Self::Sound { .. })).then_some(Wanted::FreshSnapshot);
-        self.floor().into_iter().flat_map(of).chain(fresh).collect()
+        if !matches!(self, Self::Sound { .. }) {
+            snapshots.push(Wanted::FreshSnapshot);
+        }
+        snapshots
     }
 
     /// The entries and hard state with which the repair rewrites the raft log. `None` if the log is not rewritten.
@@ -88,7 +91,7 @@ impl Findings {
         let mut all: Vec<&str> =
             self.store.as_ref().err().into_iter().chain(log).map(|it| &it[..]).collect();
         all.dedup();
-        (!all.is_empty()).then(|| all.join("; "))
+        if all.is_empty() { None } else { Some(all.join("; ")) }
     }
 
     /// A message for the operator: the damage to this member's files, and the data that no peer has sent yet to repair it.
@@ -129,22 +132,27 @@ pub(super) async fn examine<D: Disk>(files: &Files<D>) -> Result<(Findings, Piec
     });
     let log = match examine_log(files, store.as_ref().ok(), stamp.as_ref().ok()).await? {
         Ok(base) => LogState::Sound { base },
-        Err(damage) => {
-            let last = salvaged.fragments.last().filter(|_| salvaged.has_end);
-            let tail = last.and_then(|last| {
-                let hard_state = entry::decode_hard_state(last.hard_state.as_ref()?).ok()?;
-                let entries = last.entries.iter().map(|it| it.clone().into()).collect();
-                let is_whole = hard_state.commit <= last.last();
-                is_whole.then(|| Tail::new(last.base, entries, hard_state))
-            });
-            match tail {
-                Some(tail) => LogState::Partial { tail, damage },
-                None => LogState::Lost { damage },
-            }
-        }
+        Err(damage) => match intact_tail(&salvaged) {
+            Some(tail) => LogState::Partial { tail, damage },
+            None => LogState::Lost { damage },
+        },
     };
     let pieces = Pieces { store: Salvage::open(&files.store).await.ok(), log: salvaged.fragments };
     Ok((Findings { store: stamp, log, lost_revision: None }, pieces))
+}
+
+/// The readable entries at the end of a damaged log. `None` unless they reach its end, and have a hard state that fits them.
+fn intact_tail(salvaged: &salvage::Salvage) -> Option<Tail> {
+    if !salvaged.has_end {
+        return None;
+    }
+    let last = salvaged.fragments.last()?;
+    let hard_state = entry::decode_hard_state(last.hard_state.as_ref()?).ok()?;
+    if hard_state.commit > last.last() {
+        return None;
+    }
+    let entries = last.entries.iter().map(|it| it.clone().into()).collect();
+    Some(Tail::new(last.base, entries, hard_state))
 }
 
 /// Opens the store and verifies its pages. The inner error describes the damage.

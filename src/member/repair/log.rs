@@ -38,7 +38,7 @@ impl Tail {
     /// if that entry is known to be committed. Otherwise it is the tail's first index, as the entry before may be replaced.
     pub(super) fn floor(&self) -> Index {
         let is_certain = self.entries.is_empty() || self.hard_state.commit >= self.base;
-        Index(self.base + u64::from(!is_certain))
+        if is_certain { Index(self.base) } else { Index(self.base + 1) }
     }
 
     pub(super) fn follows(&self, store: Stamp) -> bool {
@@ -50,7 +50,10 @@ impl Tail {
 
     /// The request to peers for the entry before the damaged log's intact tail. `None` if the tail is empty or continues `store`.
     pub(super) fn wanted(&self, store: Stamp) -> Option<Wanted> {
-        let term = self.first_term().filter(|_| !self.follows(store))?;
+        let term = self.first_term()?;
+        if self.follows(store) {
+            return None;
+        }
         Some(Wanted::EntryBefore { index: Index(self.base + 1), term })
     }
 

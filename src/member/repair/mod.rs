@@ -104,17 +104,26 @@ impl<D: Disk> Repair<D> {
             self.rebuild(around).await?;
             self.fill_log(around).await;
         }
-        let applied = self.findings.store.as_ref().ok().filter(|_| !self.needs_snapshot());
-        let Some(&stamp) = applied else { return Err(Setback::Lacks(self.findings.lacks())) };
+        let stamp = match self.findings.store {
+            Ok(stamp) if !self.needs_snapshot() => stamp,
+            _ => return Err(Setback::Lacks(self.findings.lacks())),
+        };
         if let Some(tail) = self.findings.log.replacement(stamp) {
             // A crash while the log is rewritten leaves it incomplete. This marker file makes the next start fetch a snapshot.
             Marker::Replace.set(&self.files.store).await?;
             urd_wal::salvage::remove(&self.files.log).await.map_err(disk)?;
             around.forget_log_end().map_err(Setback::Disk)?;
-            let place = (self.files.log.clone(), self.files.log_options);
-            super::raft::entry::write_log(place, tail.base, &tail.hard_state, &tail.payloads())
-                .await
-                .map_err(Setback::Disk)?;
+            let log = self.files.log.clone();
+            let options = self.files.log_options;
+            super::raft::entry::write_log(
+                log,
+                options,
+                tail.base,
+                &tail.hard_state,
+                &tail.payloads(),
+            )
+            .await
+            .map_err(Setback::Disk)?;
         }
         Ok(Marker::clear(&self.files.store).await?)
     }
@@ -172,7 +181,10 @@ impl<D: Disk> Repair<D> {
     /// Rebuilds a damaged store from its history, if other members can supply the records that are unreadable here.
     async fn rebuild(&mut self, around: &impl Surroundings) -> Result<(), Setback> {
         let is_useful = self.findings.store.is_err() && self.findings.log.floor().is_some();
-        let Some(salvage) = self.pieces.store.clone().filter(|_| is_useful) else { return Ok(()) };
+        if !is_useful {
+            return Ok(());
+        }
+        let Some(salvage) = self.pieces.store.clone() else { return Ok(()) };
         if self.missing.is_none() {
             let salvage = salvage.clone();
             let missing = self.files.store.compute(move || salvage.missing()).await;

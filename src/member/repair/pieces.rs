@@ -32,7 +32,9 @@ impl Wanted {
             Self::FreshSnapshot => (3, 0, 0),
         };
         let mut bytes = vec![kind];
-        [from.0, one, other].into_iter().for_each(|number| bytes.put_u64_le(number));
+        bytes.put_u64_le(from.0);
+        bytes.put_u64_le(one);
+        bytes.put_u64_le(other);
         bytes.into()
     }
 
@@ -100,7 +102,8 @@ pub(super) fn entry_before(
     // The requester's entry at `index` came from the leader of `term`. If this log's entry at `index - 1` or `index` has that
     // term too, both logs match that leader's up to `index - 1` (raft's Log Matching property).
     let is_of_term = |payload: &[u8]| term_of(payload) == Some(term);
-    (is_of_term(&before) || get(index.0).is_some_and(|it| is_of_term(&it))).then_some(before)
+    let logs_match = is_of_term(&before) || get(index.0).is_some_and(|it| is_of_term(&it));
+    if logs_match { Some(before) } else { None }
 }
 
 /// The term of an entry that is encoded as in the log.

@@ -106,7 +106,9 @@ fn end_by_later_snapshot(is_killed: bool) {
         let mut abandoned = Box::pin(abandoned);
         let arrived = until("a chunk has arrived", || asked.get() == 2);
         futures_lite::future::or(async { drop(abandoned.as_mut().await) }, arrived).await;
-        let _hanging = (!is_killed).then_some(abandoned);
+        if is_killed {
+            drop(abandoned);
+        }
         let later = one.transport.send_snapshot(MemberId(2), "second".into(), async || Ok(None));
         assert_eq!(later.await, Ok(()));
         until("both have ended", || two.recorder.snapshots.borrow().len() == 2).await;
@@ -123,13 +125,15 @@ fn a_restarted_receiver_refuses_to_continue() {
         let addresses = vec![relay(&two.address, Cut::InChunk, &Arc::default())];
         introduce(&one, &two, &[one.peer(1), Peer { id: MemberId(2), addresses }]);
         let restarted = Member::new(options(9, 2));
-        let mut chunks = (0..CHUNKS).map(chunk).inspect(|chunk| {
-            if chunk[0] == 1 {
+        let mut chunks = (0..CHUNKS).map(chunk);
+        let next = async || {
+            let chunk = chunks.next();
+            if chunk.as_ref().is_some_and(|chunk| chunk[0] == 1) {
                 introduce(&one, &restarted, &[one.peer(1), restarted.peer(2)]);
             }
-        });
-        let sent =
-            one.transport.send_snapshot(MemberId(2), "take".into(), async || Ok(chunks.next()));
+            Ok(chunk)
+        };
+        let sent = one.transport.send_snapshot(MemberId(2), "take".into(), next);
         let refused = SnapshotError::Rejected("it has no transfer to continue".to_owned());
         assert_eq!(sent.await, Err(refused));
     });

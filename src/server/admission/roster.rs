@@ -83,13 +83,17 @@ impl Records for Roster {
     }
 
     fn meet(self: Rc<Self>, peer: MemberId, card: &Card) -> Stored {
-        self.shared.iter().for_each(|shared| shared.metrics.conflicts.end(peer));
+        if let Some(shared) = &self.shared {
+            shared.metrics.conflicts.end(peer);
+        }
         self.record.borrow_mut().meet(peer, card);
         let is_durable = self.durable.borrow().disks.get(&peer).copied() == self.disk_of(peer);
         Box::pin(async move { if is_durable { Ok(()) } else { self.store().await } })
     }
 
     fn conflict(&self, peer: MemberId, explanation: &str) {
-        self.shared.iter().for_each(|shared| shared.metrics.conflicts.report(peer, explanation));
+        if let Some(shared) = &self.shared {
+            shared.metrics.conflicts.report(peer, explanation);
+        }
     }
 }

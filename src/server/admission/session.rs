@@ -168,12 +168,12 @@ impl Session {
         newcomer: Newcomer,
         listeners: Vec<Listening>,
     ) -> Result<Decision, RunError> {
-        let ids = (newcomer.cluster().unwrap_or_default(), MemberId(0));
+        let cluster = newcomer.cluster().unwrap_or_default();
         let service = Rc::new(Service {
             newcomer: RefCell::new(newcomer),
             state_dir: self.config.state_dir(),
         });
-        let options = options::peer(&self.config, ids, 0, &self.certificate);
+        let options = options::peer(&self.config, cluster, MemberId(0), 0, &self.certificate);
         let transport = Transport::start(options, Rc::clone(&service) as _, Rc::new(Anonymous));
         let accepting = peer_port::accept_all(listeners, &transport, None);
         let decided = self.decide(&service).await;

@@ -117,7 +117,10 @@ impl Carrier {
         } else {
             peers::program_of_newcomer(config)
         };
-        Ok((program == Program::Etcd).then_some(data_dir))
+        match program {
+            Program::Etcd => Ok(Some(data_dir)),
+            Program::Urd => Ok(None),
+        }
     }
 
     fn has_data_of_etcd(&self) -> bool {

@@ -121,7 +121,7 @@ impl Session {
             // A renewal has a long timeout, and could delay the switch.
             if fresh.is_none() && !report.is_prepared {
                 let is_alive = block_on(self.client.keep_alive(id))? > 0;
-                self.lease = is_alive.then(|| (id, Instant::now()));
+                self.lease = if is_alive { Some((id, Instant::now())) } else { None };
             }
             return Ok(());
         }

@@ -45,7 +45,7 @@ impl Record {
         let end = Position { segment: SegmentId(number()?), offset: number()?.try_into().ok()? };
         let file = if format == 1 { None } else { Some(number()?) };
         let record = Self { end, file };
-        (record.encode() == text).then_some(record)
+        if record.encode() == text { Some(record) } else { None }
     }
 }
 

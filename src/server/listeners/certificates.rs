@@ -36,10 +36,12 @@ impl Certificates {
             tls::watch(&identity, purpose);
             Ok::<_, RunError>(identity)
         };
-        let client = config.has_encrypted_clients().then(|| {
+        let client = if config.has_encrypted_clients() {
             let urls = [&config.listen_client_urls[..], &config.listen_client_http_urls[..]];
-            load("client", &flags.client, flags.client_auto, &urls)
-        });
+            Some(load("client", &flags.client, flags.client_auto, &urls))
+        } else {
+            None
+        };
         let server_domain = match &config.discovery {
             // As in etcd, peers' certificates must name the `--discovery-srv` domain at the member's first start. At later starts
             // they may name the peer's host instead.

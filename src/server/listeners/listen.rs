@@ -1,6 +1,7 @@
 //! Opens the ports and unix sockets that the flags name.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use urd_config::{Config, ListenAddress, ListenUrl};
@@ -62,10 +63,10 @@ pub fn open(
         let bound = bind(url.address(), config, stop)?
             .map_err(|source| RunError::Listen { purpose: scope.flag(), source })?;
         let identity = match scope {
-            Scope::Peers => Some(&certificates.peer),
-            _ => certificates.client.as_ref(),
+            _ if !url.is_encrypted() => None,
+            Scope::Peers => Some(Arc::clone(&certificates.peer)),
+            _ => certificates.client.clone(),
         };
-        let identity = identity.filter(|_| url.is_encrypted()).cloned();
         Ok((bound, ListenerOptions { scope, identity, is_tls_optional: has_twin(url) }))
     };
     // If an address is listed both with and without TLS, open it once: one socket serves both.

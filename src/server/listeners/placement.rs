@@ -43,9 +43,10 @@ fn choose(open: &[usize]) -> usize {
         return 0;
     }
     let weight = |shard: usize| if shard == 0 { LOG_SHARD_WEIGHT_QUARTERS } else { 4 };
+    let first = if limits::is_log_shard_dedicated(open.len()) { 1 } else { 0 };
     open.iter()
         .enumerate()
-        .skip(usize::from(limits::is_log_shard_dedicated(open.len())))
+        .skip(first)
         .min_by_key(|(shard, open)| (*open + 1) * weight(*shard))
         .map_or(0, |(shard, _)| shard)
 }

@@ -99,18 +99,12 @@ impl LogExecutor {
         let end = driver.writer().log().durable_end();
         let recorder = EndRecorder::start(&self.config.state_dir(), end, &shared.cpus);
         let hasher = Rc::new(Hasher::new(&shared.cpus));
-        let (transport, peer_ports) = self.connect_peers(
-            (&inbox, &local),
-            disk.clone(),
-            &frontend,
-            &driver,
-            &hasher,
-            &roster,
-        );
+        let service = self.peer_service(&inbox, &local, &disk, &hasher, &roster);
+        let (transport, peer_ports) = self.connect_peers(service, &frontend, &driver);
         let comparer = Comparer { shard: local, transport: Rc::clone(&transport), hasher };
         self.start_checks(&comparer, &inbox);
         let is_checked = Cell::new(!self.config.initial_corrupt_check || self.claim.is_first);
-        let opened = (!is_checked.get()).then(|| driver.publish());
+        let opened = if is_checked.get() { None } else { Some(driver.publish()) };
         let check = check_data(&comparer, opened, &is_checked);
         if shared.limits.console {
             sampling::start(&shared, &transport);
@@ -134,12 +128,16 @@ impl LogExecutor {
             tracing::info!("stopping: no new connections, answering calls in flight");
             report(Report::Stopping);
             accepting.end();
-            ports.iter().for_each(|port| port.post(ToShard::Drain));
+            for port in ports.iter() {
+                port.post(ToShard::Drain);
+            }
         };
         let passes = log_shard::run(member, tick, stop, recorder, &is_checked, on_ready, on_stop);
         let ended = or(async { Ok(passes.await?) }, check).await;
         drop(accepting);
-        ports.iter().for_each(|port| port.post(ToShard::End));
+        for port in ports.iter() {
+            port.post(ToShard::End);
+        }
         peer_port::finish(peer_ports).await;
         ended
     }
@@ -168,10 +166,12 @@ impl LogExecutor {
 
     async fn open_data(&self, archive: Option<Queue>) -> Result<Data, RunError> {
         let config = &self.config;
-        let alone = config.force_new_cluster.then(|| ProtoMember {
-            peer_ur_ls: url::texts(&config.initial_advertise_peer_urls),
-            ..self.shared.advertised.clone()
-        });
+        let alone = if config.force_new_cluster {
+            let peer_ur_ls = url::texts(&config.initial_advertise_peer_urls);
+            Some(ProtoMember { peer_ur_ls, ..self.shared.advertised.clone() })
+        } else {
+            None
+        };
         let cpus = &self.shared.cpus;
         let mut data = Data::open(config, &self.raft, &self.claim, archive, alone, cpus).await?;
         data.driver.log().let_writes_wait_for_space();
@@ -215,34 +215,47 @@ impl LogExecutor {
         }
     }
 
-    /// Starts the connections with other members. Also returns the tasks that accept incoming ones.
-    fn connect_peers(
-        &mut self,
-        (inbox, local): (&Rc<Inbox>, &Rc<Shard>),
-        disk: runtime::Disk,
-        frontend: &Rc<Frontend>,
-        driver: &MemberDriver,
+    fn peer_service(
+        &self,
+        inbox: &Rc<Inbox>,
+        local: &Rc<Shard>,
+        disk: &runtime::Disk,
         hasher: &Rc<Hasher>,
         roster: &Rc<Roster>,
-    ) -> (Rc<Transport>, Vec<Task<()>>) {
-        let rejoins = Rc::new(Rejoins::new(local, roster, self.config.auto_rejoin));
-        let service = PeerService {
-            rejoins: Rc::clone(&rejoins),
+    ) -> PeerService {
+        PeerService {
+            rejoins: Rc::new(Rejoins::new(local, roster, self.config.auto_rejoin)),
             roster: Rc::clone(roster),
             stop: self.stop.clone(),
             inbox: Rc::clone(inbox),
             shared: Arc::clone(&self.shared),
-            snapshots: Receiver::new(disk, Arc::clone(&self.shared)),
+            snapshots: Receiver::new(disk.clone(), Arc::clone(&self.shared)),
             hasher: Rc::clone(hasher),
-        };
-        let ids @ (_, own) = (self.shared.identity.cluster, self.shared.identity.member);
-        let options = options::peer(&self.config, ids, self.raft.start_id, &self.peer_identity);
-        let transport = Transport::start(options, Rc::new(service), Rc::clone(roster) as _);
+        }
+    }
+
+    /// Starts the connections with other members. Also returns the tasks that accept incoming ones.
+    fn connect_peers(
+        &mut self,
+        service: PeerService,
+        frontend: &Rc<Frontend>,
+        driver: &MemberDriver,
+    ) -> (Rc<Transport>, Vec<Task<()>>) {
+        let cluster = self.shared.identity.cluster;
+        let own = self.shared.identity.member;
+        let options =
+            options::peer(&self.config, cluster, own, self.raft.start_id, &self.peer_identity);
+        let rejoins = Rc::clone(&service.rejoins);
+        let roster = Rc::clone(&service.roster);
+        let transport = Transport::start(options, Rc::new(service), roster);
         rejoins.transport.get_or_init(|| Rc::downgrade(&transport));
-        transport.set_peers(&match (driver.members().is_empty(), &self.claim.running) {
-            (true, Some(running)) => member_list::peers(running.members.iter(), own),
+        let peers = match &self.claim.running {
+            Some(running) if driver.members().is_empty() => {
+                member_list::peers(running.members.iter(), own)
+            }
             _ => member_list::peers(driver.members().iter(), own),
-        });
+        };
+        transport.set_peers(&peers);
         let listeners = std::mem::take(&mut self.listeners.peers);
         let accepting = peer_port::accept_all(listeners, &transport, Some(frontend));
         (transport, accepting)

@@ -66,7 +66,8 @@ impl Heartbeat {
     fn beat(&mut self, member: &Member<ServerWorld>) {
         let now = Instant::now();
         let world = member.world();
-        let passed = now.duration_since(std::mem::replace(&mut self.last, now));
+        let passed = now.duration_since(self.last);
+        self.last = now;
         let driver = member.driver();
         let shared = &world.shared;
         // A leader's heartbeat counts as late if more than two intervals have passed since the last one.
@@ -76,7 +77,7 @@ impl Heartbeat {
         world.inbox.log_parts.replace(driver.writer().log().durable_parts());
         shared.metrics.disk.transfers.store(driver.disks().transfers(), Ordering::Relaxed);
         let waited = self.interval * driver.disks().write_ticks();
-        let begun = (!waited.is_zero()).then(|| now.checked_sub(waited)).flatten();
+        let begun = if waited.is_zero() { None } else { now.checked_sub(waited) };
         shared.progress.record_write(begun);
         if now.duration_since(self.counted) >= limits::PEER_COUNT_INTERVAL {
             self.counted = now;
@@ -135,13 +136,18 @@ pub async fn run(
         deadline = next.at;
         // Begin to accept clients once the member is ready, unless it has begun to stop.
         if on_stop.is_some()
-            && let Some(on_ready) = on_ready.take_if(|_| is_checked.get() && is_ready(&member))
+            && on_ready.is_some()
+            && is_checked.get()
+            && is_ready(&member)
+            && let Some(on_ready) = on_ready.take()
         {
             on_ready();
         }
         let is_signalled = stop.is_set();
         let is_ending = is_signalled || member.is_removed();
-        if let Some(on_stop) = on_stop.take_if(|_| is_ending || stop.is_draining()) {
+        if (is_ending || stop.is_draining())
+            && let Some(on_stop) = on_stop.take()
+        {
             on_stop();
         }
         if is_ending {

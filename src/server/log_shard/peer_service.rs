@@ -72,8 +72,8 @@ impl Handler for PeerService {
     }
 
     fn snapshot(&self, from: MemberId, header: Bytes, reader: SnapshotReader) {
-        let ends = (from, self.shared.identity.member);
-        Rc::clone(&self.snapshots).receive(Rc::clone(&self.inbox), ends, &header, reader);
+        let own = self.shared.identity.member;
+        Rc::clone(&self.snapshots).receive(Rc::clone(&self.inbox), from, own, &header, reader);
     }
 
     fn refused(&self, refusal: &Refusal) {

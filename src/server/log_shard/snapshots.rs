@@ -64,8 +64,9 @@ struct Pace {
 impl Pace {
     /// How long to pause after a snapshot chunk whose transfer lasted `took`. `sent` is the fraction of the snapshot sent so far.
     /// `last` is the raft log's last index, and `bytes` the size of its entries in memory.
-    fn pause(&mut self, took: Duration, sent: f64, (last, bytes): (Index, usize)) -> Duration {
-        let is_idle = std::mem::replace(&mut self.last, last) == last;
+    fn pause(&mut self, took: Duration, sent: f64, last: Index, bytes: usize) -> Duration {
+        let is_idle = self.last == last;
+        self.last = last;
         let used = bytes.saturating_sub(limits::WINDOW_BYTES_MAX);
         let is_urgent = used as f64 > sent * SPARE_BYTES as f64;
         if is_idle || is_urgent { Duration::ZERO } else { (took * PAUSES).min(SENDER_PAUSE_MAX) }
@@ -82,7 +83,8 @@ impl Receiver {
     pub fn receive(
         self: Rc<Self>,
         inbox: Rc<Inbox>,
-        (from, own): (MemberId, MemberId),
+        from: MemberId,
+        own: MemberId,
         header: &[u8],
         mut reader: SnapshotReader,
     ) {
@@ -191,7 +193,8 @@ async fn stream(
             let sent = source.progress();
             let due = Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND_MIN);
             let spare = due.saturating_sub(start.elapsed());
-            runtime::sleep(pace.pause(took, sent, inbox.log.get()).min(spare)).await;
+            let (last_index, window_bytes) = inbox.log.get();
+            runtime::sleep(pace.pause(took, sent, last_index, window_bytes).min(spare)).await;
         }
         begun = Some(Instant::now());
         // Read the snapshot's next chunk on another thread, so that the log shard does not wait for the disk.
@@ -217,14 +220,14 @@ mod tests {
         let mut pace = Pace::default();
         let took = Duration::from_millis(10);
         let usual = limits::WINDOW_BYTES_MAX;
-        assert_eq!(pace.pause(took, 0.1, (Index(5), usual)), took * PAUSES);
-        assert_eq!(pace.pause(took, 0.1, (Index(5), usual)), Duration::ZERO, "nobody writes");
-        assert_eq!(pace.pause(took * 100, 0.1, (Index(6), usual)), SENDER_PAUSE_MAX);
+        assert_eq!(pace.pause(took, 0.1, Index(5), usual), took * PAUSES);
+        assert_eq!(pace.pause(took, 0.1, Index(5), usual), Duration::ZERO, "nobody writes");
+        assert_eq!(pace.pause(took * 100, 0.1, Index(6), usual), SENDER_PAUSE_MAX);
         // A tenth of the allowance is used up. That is fine with a fifth of the snapshot sent, not with a twentieth.
         let tenth = usual + SPARE_BYTES / 10;
-        assert_eq!(pace.pause(took, 0.2, (Index(7), tenth)), took * PAUSES);
-        assert_eq!(pace.pause(took, 0.05, (Index(8), tenth)), Duration::ZERO);
+        assert_eq!(pace.pause(took, 0.2, Index(7), tenth), took * PAUSES);
+        assert_eq!(pace.pause(took, 0.05, Index(8), tenth), Duration::ZERO);
         let all = limits::CATCH_UP_BYTES_MAX;
-        assert_eq!(pace.pause(took, 1.0, (Index(9), all)), Duration::ZERO);
+        assert_eq!(pace.pause(took, 1.0, Index(9), all), Duration::ZERO);
     }
 }

@@ -100,7 +100,7 @@ impl World for ServerWorld {
 
     /// Raises the format in `identity.json` before a checkpoint is written that Urd's first release cannot read.
     fn prepare_checkpoint(&self, format: Format) -> impl Future<Output = ()> + 'static {
-        let data_dir = (format > Format::V1).then(|| self.data_dir.clone());
+        let data_dir = if format > Format::V1 { Some(self.data_dir.clone()) } else { None };
         async move {
             let Some(data_dir) = data_dir else { return };
             let noted = move || refuse_first_release(&data_dir);
@@ -152,7 +152,9 @@ impl World for ServerWorld {
         };
         let last = self.last.replace(now);
         if now.leader != last.leader {
-            shared.metrics.server.leader_changes.fetch_add(now.leader.is_some().into(), Relaxed);
+            if now.leader.is_some() {
+                shared.metrics.server.leader_changes.fetch_add(1, Relaxed);
+            }
             log_leader(&published, shared.identity.member);
         }
         if now.recorded != last.recorded {
@@ -181,7 +183,9 @@ impl World for ServerWorld {
             shared.migration.update_progress(&shared.published.load().view);
         }
         if now.sheds_clients != last.sheds_clients {
-            self.ports.iter().for_each(|port| port.post(ToShard::Shed(now.sheds_clients)));
+            for port in self.ports.iter() {
+                port.post(ToShard::Shed(now.sheds_clients));
+            }
         }
         // Watchers are woken for a change of users or roles as well, since their user may have lost a permission.
         let has_news = (now.revision, now.auth) != (last.revision, last.auth);

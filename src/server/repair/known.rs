@@ -32,7 +32,7 @@ impl Known {
     pub fn read(state_dir: &Path) -> Option<Self> {
         let text = fs::read_to_string(state_dir.join(MEMBERS)).ok()?;
         let known: Self = serde_json::from_str(text.lines().next()?).ok()?;
-        (known.encode() == text).then_some(known)
+        if known.encode() == text { Some(known) } else { None }
     }
 
     fn encode(&self) -> String {

@@ -62,7 +62,7 @@ impl Scrubber {
         let was_scrubbed = fs::metadata(state.join(SCRUBBED)).is_ok_and(|file| file.len() == 0);
         scrubs.update(|it| {
             it.repaired = time(REPAIRED).map_or(0, unix_seconds);
-            it.scrubbed = time(SCRUBBED).filter(|_| was_scrubbed).map_or(0, unix_seconds);
+            it.scrubbed = if was_scrubbed { time(SCRUBBED).map_or(0, unix_seconds) } else { 0 };
         });
         let last = time(SCRUBBED).unwrap_or_else(SystemTime::now);
         zip(zip(self.scrub_when_due(last), self.watch()), self.stop_when_damaged()).await;
@@ -93,7 +93,10 @@ impl Scrubber {
     fn known(&self) -> Option<Known> {
         let published = self.shard.published();
         let members = published.view.members();
-        (!members.is_empty()).then(|| Known::new(&self.identity, members.iter()))
+        if members.is_empty() {
+            return None;
+        }
+        Some(Known::new(&self.identity, members.iter()))
     }
 
     async fn scrub_when_due(&self, mut last: SystemTime) {
@@ -123,7 +126,9 @@ impl Scrubber {
                 tracing::info!(bytes, "the scrub has found no damage");
             }
             scrubs.update(|it| {
-                it.scrubbed = if damage.is_none() { unix_seconds(last) } else { it.scrubbed };
+                if damage.is_none() {
+                    it.scrubbed = unix_seconds(last);
+                }
                 it.ended = number;
                 it.bytes = bytes;
                 it.damage = damage;
@@ -133,30 +138,38 @@ impl Scrubber {
 
     async fn scrub_store(&self, bytes: &mut u64) -> Result<(), String> {
         let files = || self.shard.published().view.snapshot().files();
-        let has_checkpoint = self.shard.published().sizes.checkpoint > 0;
-        let manifest =
-            has_checkpoint.then(|| StoredFile { name: CHECKPOINT_FILE.to_owned(), fingerprint: 0 });
-        for file in manifest.into_iter().chain(files()) {
+        let mut all = Vec::new();
+        if self.shard.published().sizes.checkpoint > 0 {
+            all.push(StoredFile { name: CHECKPOINT_FILE.to_owned(), fingerprint: 0 });
+        }
+        all.extend(files());
+        for file in all {
             let path = self.config.tree_dir().join(&file.name);
             let is_manifest = file.name == CHECKPOINT_FILE;
-            let expected = (!is_manifest).then_some(file.fingerprint);
+            let expected = file.fingerprint;
             let verified = self.pool.run(move || {
                 read(&path, |name, reader| {
                     let last = reader.last().map_err(|error| format!("{name}: {error}"))?;
                     let found = urd_engine::verify_file(name, &last, |out| reader.read(out));
                     match found.map_err(|damage| damage.to_string())? {
-                        found if expected.is_none_or(|it| it == found) => Ok(()),
+                        found if is_manifest || found == expected => Ok(()),
                         _ => Err(format!("{name}: it is not the file that the checkpoint lists")),
                     }
                 })
             });
-            if let Err(damage) = verified.await.map(|read| *bytes += read) {
-                // Damage counts only if the store still lists the file. Wait before checking: installing a snapshot deletes the
-                // old files before it updates that list.
-                runtime::sleep(STOP_INTERVAL).await;
-                if is_manifest || files().contains(&file) {
-                    self.shard.state().scrubs.update(|it| it.is_index_damaged = file.is_index());
-                    return Err(damage);
+            match verified.await {
+                Ok(read) => *bytes += read,
+                Err(damage) => {
+                    // Damage counts only if the store still lists the file. Wait before checking: installing a snapshot
+                    // deletes the old files before it updates that list.
+                    runtime::sleep(STOP_INTERVAL).await;
+                    if is_manifest || files().contains(&file) {
+                        self.shard
+                            .state()
+                            .scrubs
+                            .update(|it| it.is_index_damaged = file.is_index());
+                        return Err(damage);
+                    }
                 }
             }
         }
@@ -172,12 +185,15 @@ impl Scrubber {
                     salvage::verify(name, end, |out| reader.read(out)).map_err(|it| it.to_string())
                 })
             });
-            if let Err(damage) = verified.await.map(|read| *bytes += read) {
-                // Damage counts only if the log still uses the segment. Wait for the list of used segments, which is refreshed
-                // only once per heartbeat interval.
-                runtime::sleep(STOP_INTERVAL + 2 * self.config.heartbeat_interval).await;
-                if parts().iter().any(|part| part.segment == end.segment) {
-                    return Err(damage);
+            match verified.await {
+                Ok(read) => *bytes += read,
+                Err(damage) => {
+                    // Damage counts only if the log still uses the segment. Wait for the list of used segments, which is
+                    // refreshed only once per heartbeat interval.
+                    runtime::sleep(STOP_INTERVAL + 2 * self.config.heartbeat_interval).await;
+                    if parts().iter().any(|part| part.segment == end.segment) {
+                        return Err(damage);
+                    }
                 }
             }
         }
@@ -205,10 +221,13 @@ impl Scrubber {
                 continue;
             }
             let is_alone = !HAS_PEERS.load(SeqCst);
-            if if is_alone { state.is_index_damaged } else { self.can_be_spared().await } {
+            let may_stop =
+                if is_alone { state.is_index_damaged } else { self.can_be_spared().await };
+            if may_stop {
                 return self.stop.request();
             }
-            if !std::mem::replace(&mut has_warned, true) {
+            if !has_warned {
+                has_warned = true;
                 tracing::warn!(
                     "this member goes on with the damage: {}",
                     match is_alone {

@@ -28,16 +28,15 @@ use urd_proto::etcdserverpb::Member;
 use urd_rpc::Scope;
 use urd_runtime as runtime;
 use urd_system::executor;
-use urd_system::service_manager::ServiceManager;
-use urd_system::stop::{POLL_INTERVAL, Stop};
+use urd_system::stop::POLL_INTERVAL;
 
 use super::known::Known;
 use super::restart::{DIFFERS, HAS_PEERS};
 use crate::admission::disk_file;
 use crate::admission::roster::Roster;
+use crate::admission::session::Start;
 use crate::data_dir::{self, IDENTITY, StoredIdentity, io_error, log_end};
 use crate::error::RunError;
-use crate::listeners::certificates::Certificates;
 use crate::listeners::listen::{self, Listening};
 use crate::listeners::peer_port;
 use crate::start::bootstrap::record;
@@ -86,25 +85,30 @@ pub fn count_peers(config: &Config, identity: &StoredIdentity) {
 pub fn run(
     config: &Config,
     identity: &StoredIdentity,
-    (certificates, cpus): (&Certificates, &[usize]),
-    (stop, manager): (&Stop, &ServiceManager),
+    start: Start<'_>,
 ) -> Result<Option<End>, RunError> {
-    [config.tree_dir(), config.log_dir()].iter().try_for_each(|it| data_dir::make_private(it))?;
+    let Start { certificates, cpus, stop, manager, .. } = start;
+    data_dir::make_private(&config.tree_dir())?;
+    data_dir::make_private(&config.log_dir())?;
     keep_differing_files(config)?;
     let mut members = known_members(config, identity);
     if Known::read(&config.state_dir()).is_none()
         && let Ok(list) = discovery::members(config, &certificates.peer, stop)
+        && list.cluster.0 == identity.cluster_id
     {
-        members = if list.cluster.0 == identity.cluster_id { list.members } else { members };
+        members = list.members;
     }
-    members.retain(|_| !config.force_new_cluster);
-    let ids = (ClusterId(identity.cluster_id), MemberId(identity.member_id));
+    if config.force_new_cluster {
+        members.clear();
+    }
+    let cluster = ClusterId(identity.cluster_id);
+    let own = MemberId(identity.member_id);
     let seed = urd_base::random::unpredictable().map_err(RunError::Random)?;
-    let options = options::peer(config, ids, seed, &certificates.peer);
+    let options = options::peer(config, cluster, own, seed, &certificates.peer);
     let session = Session {
         config: config.clone(),
         options: peer::Options { is_absent: true, ..options },
-        first: Index((!identity.initial_members.is_empty()).into()),
+        first: if identity.initial_members.is_empty() { Index(0) } else { Index(1) },
         cpus: cpus.to_vec(),
         members,
     };
@@ -292,7 +296,9 @@ impl Handler for Service {
     }
 
     fn refused(&self, refusal: &Refusal) {
-        self.is_removed.set(self.is_removed.get() || refusal.reason == RefusalReason::Removed);
+        if refusal.reason == RefusalReason::Removed {
+            self.is_removed.set(true);
+        }
     }
 
     fn was_removed(&self, _: MemberId) -> bool {

@@ -192,8 +192,11 @@ impl Shard {
             self.request(ShardRequest::Leases(requests));
         }
         let now = Instant::now();
-        let requests = std::iter::from_fn(|| self.batches.borrow_mut().next_request(now));
-        requests.for_each(|request| self.request(request));
+        loop {
+            // The borrow must end before the request is sent.
+            let Some(request) = self.batches.borrow_mut().next_request(now) else { break };
+            self.request(request);
+        }
     }
 
     /// During a migration, resumes the waiting linearizable reads once this member has applied all that etcd has.
@@ -205,7 +208,9 @@ impl Shard {
         let shard = Rc::clone(self);
         self.spawn(async move {
             let outcome = v3::migration::catch_up(&shard).await;
-            reads.into_iter().for_each(|read| v3::resume(&shard, read, outcome));
+            for read in reads {
+                v3::resume(&shard, read, outcome);
+            }
         });
     }
 
@@ -215,15 +220,14 @@ impl Shard {
                 let requests = outcomes.len();
                 let observers = self.shared.observers.as_ref();
                 let is_traced = observers.is_some_and(|observers| observers.tracer.is_some());
-                let traced = stages.filter(|_| is_traced);
                 let published = self.shared.published.load();
                 let waiters = self.settle(key).into_iter().zip(outcomes).enumerate();
                 for (place, (waiter, outcome)) in waiters {
                     if let Some(mut waiter) = waiter {
-                        if let Some(stages) = &traced {
+                        if is_traced && let Some(stages) = &stages {
                             waiter.written(&api_stages(stages), stages.published);
                         }
-                        let answer = || waiter.answer(self, (&published, &view), outcome);
+                        let answer = || waiter.answer(self, &published, &view, outcome);
                         let details = || slow.as_ref().map(|entry| details_of(entry, place));
                         self.state.slow_calls.answer(answer, || details().unwrap_or_default());
                     }
@@ -266,7 +270,7 @@ impl Shard {
             self.shared.memory.count_refused();
             return waiter.fail(Unavailable::TooManyRequests);
         }
-        batches.add_write(Instant::now, (bytes, waiter), append);
+        batches.add_write(Instant::now, bytes, waiter, append);
         self.flush.set();
     }
 
@@ -366,7 +370,10 @@ impl Service for Shard {
     }
 
     fn gateway(&self) -> Option<gateway::Settings<'_>> {
-        self.shared.limits.gateway.then(|| gateway::Settings {
+        if !self.shared.limits.gateway {
+            return None;
+        }
+        Some(gateway::Settings {
             origins: &self.shared.origins,
             is_auth_enabled: self.is_auth_enabled(),
         })

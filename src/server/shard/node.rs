@@ -18,6 +18,7 @@ use urd_base::ids::{LeaseId, MemberId, Revision};
 use urd_base::limits;
 use urd_base::traffic::PeerTraffic;
 use urd_member::ShardRequest;
+use urd_member::defragmentation::DefragmentationStatus;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_member::published::Published;
 use urd_rpc::reply::{Reply, Respond};
@@ -236,8 +237,8 @@ impl Upkeep for Shard {
         number
     }
 
-    fn defragmented(&self, number: u64) -> Option<bool> {
-        self.shared.defragment.outcome(number)
+    fn defragmentation_status(&self, number: u64) -> DefragmentationStatus {
+        self.shared.defragment.status(number)
     }
 
     fn compaction_hash(&self, revision: i64) -> Option<HashKv> {

@@ -90,7 +90,7 @@ impl Shared {
     /// responds even while the other shards wait for a mapped page. It shares the last CPU.
     pub fn probe_shard(&self) -> Option<usize> {
         let id = self.cpus.len();
-        (id < self.watching.len()).then_some(id)
+        if id < self.watching.len() { Some(id) } else { None }
     }
 }
 

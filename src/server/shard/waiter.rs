@@ -27,7 +27,8 @@ impl Waiter {
     pub(super) fn answer<N: Tasks>(
         self,
         shard: &Rc<N>,
-        (published, view): (&Published, &View),
+        published: &Published,
+        view: &View,
         outcome: Outcome,
     ) {
         match (self, outcome) {

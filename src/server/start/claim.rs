@@ -169,7 +169,9 @@ fn of_new_cluster(config: &Config) -> StoredIdentity {
     if let Some(Discovery::Dns(_)) = config.discovery {
         // All members must start with the same member list, but with DNS discovery each knows only its own name. So clear all
         // names: each member publishes its own later.
-        fresh.initial_members.iter_mut().for_each(|member| member.name.clear());
+        for member in &mut fresh.initial_members {
+            member.name.clear();
+        }
     }
     fresh
 }

@@ -59,7 +59,9 @@ pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirErr
         data_dir.move_files(wal_dir)?;
     }
     let known = Known::read(&config.state_dir());
-    known.iter().try_for_each(|known| known.restore_identity(&config.state_dir()))?;
+    if let Some(known) = &known {
+        known.restore_identity(&config.state_dir())?;
+    }
     if data_dir.stored_identity()?.is_none() {
         let may_get_data = config.initial_cluster_state == ClusterState::Existing
             || config.auto_rejoin
@@ -101,7 +103,10 @@ fn check_move(config: &Config, data_dir: &DataDir, layout: Layout) -> Result<(),
         let log = log_dir(path, None);
         // Only this release gives a log such a file.
         let is_newer = names(&log).any(|name| urd_wal::is_owner_file(&name));
-        if let Some(other) = other.or(is_newer.then_some(log)) {
+        if other.is_none() && is_newer {
+            other = Some(log);
+        }
+        if let Some(other) = other {
             return Err(DataDirError::BesideMember { state: data_dir.state_dir(), other });
         }
         nested::check_movable(path)?;

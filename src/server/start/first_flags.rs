@@ -55,7 +55,7 @@ impl FirstFlags {
             advertised: if is_given { advertised.clone() } else { Vec::new() },
             cluster: config.initial_cluster.members.values().flatten().cloned().collect(),
             // With discovery there is nothing to compare: the flags do not list the members.
-            difference: difference(config, stored).filter(|_| config.discovery.is_none()),
+            difference: if config.discovery.is_some() { None } else { difference(config, stored) },
         }
     }
 

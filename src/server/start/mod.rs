@@ -127,13 +127,15 @@ fn start(
     let has_taken_over = of_etcd.is_some();
     let stored = if has_taken_over { None } else { data_dir.stored_identity()? };
     let is_first_start = !has_taken_over && stored.is_none();
-    stored.iter().for_each(|identity| session::count_peers(config, identity));
-    let damaged = stored.filter(|_| session::is_due(config));
+    if let Some(identity) = &stored {
+        session::count_peers(config, identity);
+    }
+    let is_damaged = stored.is_some() && session::is_due(config);
     let certificates = Certificates::load(config, is_first_start)?;
     let etcd = migration::connect(config)?;
     let metrics = listen::open(Scope::Metrics, config, &certificates, stop)?;
     let restores = is_first_start && config.restore.is_some() && !restart::ORIGIN.has_opened;
-    let reason = status(has_taken_over, damaged.is_some(), restores);
+    let reason = status(has_taken_over, is_damaged, restores);
     let early_probes = EarlyProbes::start(&metrics, reason, &cpus);
     let opened = OnceCell::new();
     let start =
@@ -145,8 +147,9 @@ fn start(
     if is_first_start && !restores {
         restoring::require_empty_archive(config, start)?;
     }
-    if let Some(identity) = damaged
-        && let Some(end) = session::run(config, &identity, (&certificates, &cpus), (stop, manager))?
+    if is_damaged
+        && let Some(identity) = &stored
+        && let Some(end) = session::run(config, identity, start)?
     {
         return Ok(end);
     }
@@ -215,8 +218,11 @@ fn create_member(
     claim: &Claim,
 ) -> Result<(), DataDirError> {
     // The record comes before `identity.json`, with which the directory becomes a member.
-    claim.record.iter().try_for_each(|record| disk_file::write(&config.state_dir(), record))?;
-    contents::create(config, data_dir, claim.is_first.then_some(&claim.identity))
+    if let Some(record) = &claim.record {
+        disk_file::write(&config.state_dir(), record)?;
+    }
+    let fresh = if claim.is_first { Some(&claim.identity) } else { None };
+    contents::create(config, data_dir, fresh)
 }
 
 /// Answers probes with `reason` after the member has stopped, until the result is dropped.
@@ -257,7 +263,9 @@ pub(super) fn lock(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
     let mut locked = None;
     let open = || {
         let mut data_dir = DataDir::open(&config.data_dir)?;
-        config.wal_dir.iter().try_for_each(|log| data_dir.lock_directory(log))?;
+        if let Some(log) = &config.wal_dir {
+            data_dir.lock_directory(log)?;
+        }
         Ok(data_dir)
     };
     let opened = stop.retry(limits::LOCK_TIMEOUT, || match open() {
@@ -319,7 +327,9 @@ fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<End, RunE
     threads.push(spawn_shard("urd-log", 0, &shared, body)?);
 
     let ended = supervisor::run(&reported, manager, &shared, &stop)?;
-    threads.into_iter().try_for_each(join)?;
+    for thread in threads {
+        join(thread)?;
+    }
     if let Some(archiver) = archiver {
         archiver.end();
     }

@@ -183,7 +183,7 @@ impl NewMember {
         data_dir::make_private(&built_log)?;
         log_move::set_aside(&built_log)?;
         log_owner::renew(&self.lock.state_dir(), &built_log, &self.target.data_dir)?;
-        let written = block_on(self.write(store, (hard_state, entries), &built_log))
+        let written = block_on(self.write(store, hard_state, entries, &built_log))
             .and_then(|()| self.install());
         if written.is_err() && !data_dir::has_member(&state_dir(&self.target.data_dir)) {
             log_move::discard(&built_log);
@@ -225,7 +225,8 @@ impl NewMember {
     async fn write(
         &self,
         store: Option<Store>,
-        (hard_state, entries): (&HardState, &[Entry]),
+        hard_state: &HardState,
+        entries: &[Entry],
         log_directory: &Path,
     ) -> Result<(), Error> {
         let applied = store.as_ref().map_or(0, |store| store.applied().0);
@@ -290,7 +291,7 @@ async fn write_log(
     let heads: Vec<Vec<u8>> = entries.iter().map(entry::encode_head).collect();
     let payloads: Vec<_> =
         entries.iter().zip(&heads).map(|(it, head)| [&head[..], &it.data]).collect();
-    entry::write_log((disk, options), applied, hard_state, &payloads).await
+    entry::write_log(disk, options, applied, hard_state, &payloads).await
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use urd_proto::etcdserverpb::Member;
 use urd_runtime as runtime;
 use urd_store::Store;
 use urd_store::storage;
-use urd_wal::{Log, OpenError, Recovered};
+use urd_wal::{KnownEnd, Log, OpenError, Recovered};
 
 use super::bootstrap;
 use super::claim::Claim;
@@ -61,14 +61,17 @@ impl Data {
         for warning in &recovered.warnings {
             tracing::warn!("{warning}");
         }
+        let checkpoint = if has_checkpoint { Some(store.applied().0) } else { None };
         tracing::info!(
-            checkpoint = has_checkpoint.then(|| store.applied().0),
+            checkpoint,
             first = log.first_index(),
             last = log.last_index(),
             "opened checkpoint and log"
         );
         bootstrap::begin(&mut store, &claim.identity, &log.entries());
-        claim.record.iter().for_each(|record| record.found(&mut store));
+        if let Some(record) = &claim.record {
+            record.found(&mut store);
+        }
         let observer = archive.map(|queue| Box::new(Feed(queue)) as Box<dyn ApplyObserver>);
         let open = || Driver::open_with_observer(options, log, &recovered, store, observer);
         let driver = runtime::unpinned(cpus, open).map_err(RunError::Replay)?;
@@ -94,9 +97,10 @@ async fn open_log(
     cpus: &[usize],
 ) -> Result<(Log<runtime::Disk>, Recovered), RunError> {
     let directory = || path.display().to_string();
-    let known_end = log_end::read(state_dir);
-    let known_end =
-        known_end.inspect_err(|warning| tracing::warn!("{warning}")).unwrap_or_default();
+    let known_end = log_end::read(state_dir).unwrap_or_else(|warning| {
+        tracing::warn!("{warning}");
+        KnownEnd::default()
+    });
     let mut attempts = 1;
     loop {
         let disk = runtime::open_disk(path, cpus)

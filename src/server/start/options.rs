@@ -79,7 +79,11 @@ pub fn shared(
         },
         start: random::unpredictable().map_err(RunError::Random)?,
         compaction_hashes: CompactionHashes::default(),
-        busiest: config.monitoring.console.then(|| Arc::new(Busiest::new(shards))),
+        busiest: if config.monitoring.console {
+            Some(Arc::new(Busiest::new(shards)))
+        } else {
+            None
+        },
         member_reports: MemberReports::default(),
         samples: Samples::default(),
         started: unix_nanoseconds(),
@@ -125,7 +129,8 @@ pub fn raft(config: &Config, member: MemberId) -> Result<raft::Options, RunError
 
 pub fn peer(
     config: &Config,
-    (cluster, member): (ClusterId, MemberId),
+    cluster: ClusterId,
+    member: MemberId,
     seed: u64,
     certificate: &Arc<tls::Identity>,
 ) -> peer::Options {

@@ -198,7 +198,8 @@ mod tests {
     #[test]
     fn the_error_has_the_name_that_cannot_be_resolved() {
         let resolver = Resolver { give_up: Instant::now(), ..Resolver::new(&Stop::default()) };
-        let (one, other) = (urls(&["http://unknown.invalid:1"]), urls(&["http://10.0.0.1:1"]));
+        let one = urls(&["http://unknown.invalid:1"]);
+        let other = urls(&["http://10.0.0.1:1"]);
         let reason = resolver.are_same(&one, &other).unwrap_err();
         assert!(reason.contains("cannot resolve unknown.invalid"), "{reason}");
     }

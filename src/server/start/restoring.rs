@@ -134,7 +134,9 @@ fn from_archive(member: &NewMember, source: &Source, wanted: &Restore) -> Result
     }
     if let Ok(choice) = source.choice() {
         tracing::info!(timeline = %choice.series.id(), "chose a timeline of the archive");
-        choice.skipped.iter().for_each(|skipped| tracing::warn!("{skipped}"));
+        for skipped in &choice.skipped {
+            tracing::warn!("{skipped}");
+        }
     }
     let disk = PlainDisk::open(&member.tree_dir());
     let disk = disk.map_err(|source| io_error("open", &member.tree_dir(), source))?;

@@ -42,7 +42,7 @@ pub fn run(
     let mut is_open = false;
     let mut is_ready = false;
     loop {
-        let watchdog = manager.watchdog().filter(|_| is_ready);
+        let watchdog = if is_ready { manager.watchdog() } else { None };
         let pause = match watchdog {
             Some(period) => period / 4,
             None if is_ready => REST,

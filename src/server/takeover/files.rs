@@ -75,7 +75,10 @@ impl Files {
     /// The directory of etcd's log: `--wal-dir` if given, unless `member/wal` has a log, as after a restore without that flag.
     pub(super) fn etcd_log(&self) -> PathBuf {
         let default = self.default_log();
-        self.wal_dir.clone().filter(|_| !etcd_paths::has_log(&default)).unwrap_or(default)
+        match &self.wal_dir {
+            Some(given) if !etcd_paths::has_log(&default) => given.clone(),
+            _ => default,
+        }
     }
 
     fn kept_logs(&self) -> impl Iterator<Item = PathBuf> + use<> {

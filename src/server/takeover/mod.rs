@@ -242,7 +242,9 @@ impl<'a> TakeOver<'a> {
         store: &mut Store,
     ) -> Result<(), DataDirError> {
         let Some(record) = end.record(&self.files.reverted())? else { return Ok(()) };
-        record.log.into_iter().for_each(|log| store.found(log));
+        if let Some(log) = record.log {
+            store.found(log);
+        }
         disk_file::write(&member.state_dir(), &record)
     }
 

@@ -45,7 +45,8 @@ pub fn connect(config: &Config) -> Result<Option<Client>, RunError> {
 pub fn begin(shard: &Rc<Shard>, view: &View, data_dir: &Path) -> Result<(), RunError> {
     let migration = &shard.shared().migration;
     check(migration, view, data_dir)?;
-    if let Some(client) = migration.client().filter(|_| migration.is_on() || view.hold().is_some())
+    if let Some(client) = migration.client()
+        && (migration.is_on() || view.hold().is_some())
     {
         let following = follower::run(Rc::clone(shard), client.clone(), data_dir.to_owned());
         runtime::spawn_local(following).detach();

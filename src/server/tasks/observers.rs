@@ -41,7 +41,10 @@ impl Observers {
         let tracer = monitoring.traces.as_ref().map(start).transpose().map_err(|error| {
             SystemError::Executor { what: format!("start the export of traces: {error}") }
         })?;
-        Ok((audit.is_some() || tracer.is_some()).then_some(Self { audit, tracer }))
+        if audit.is_none() && tracer.is_none() {
+            return Ok(None);
+        }
+        Ok(Some(Self { audit, tracer }))
     }
 
     /// Wraps a call, so that the tracer and the audit log record it and its response.

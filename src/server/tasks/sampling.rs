@@ -54,9 +54,12 @@ fn rate(
 ) -> Option<f32> {
     let before = find(member, before)?;
     let after = find(member, after)?;
+    if before.started != after.started {
+        return None;
+    }
     let nanoseconds = after.time.checked_sub(before.time).filter(|passed| *passed > 0)?;
     let growth = counter(after).checked_sub(counter(before))?;
-    (before.started == after.started).then(|| growth as f32 * 1e9 / nanoseconds as f32)
+    Some(growth as f32 * 1e9 / nanoseconds as f32)
 }
 
 fn find(member: MemberId, reports: &[Reported]) -> Option<&MemberReport> {

@@ -136,7 +136,7 @@ fn of_one_log(mut running: Vec<Running>) -> Option<Vec<Running>> {
         running.retain(|member| member.has_leader || share(member, &led));
     }
     let is_one = running.iter().all(|one| running.iter().all(|other| share(one, other)));
-    is_one.then_some(running)
+    if is_one { Some(running) } else { None }
 }
 
 /// Whether each voter of `newest` but `own` is among `members`.

@@ -37,7 +37,7 @@ impl Wait {
     pub fn cluster_mismatch(&self) -> Option<&'static str> {
         let Self::Founders { missing, .. } = self else { return None };
         let is_found = missing.iter().any(|(_, reason)| reason.starts_with(CLUSTER_MISMATCH));
-        is_found.then_some(CLUSTER_MISMATCH)
+        if is_found { Some(CLUSTER_MISMATCH) } else { None }
     }
 }
 

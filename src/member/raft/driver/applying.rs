@@ -48,17 +48,18 @@ pub(crate) struct ApplyQueue {
     turn: usize,
     /// Term and index of the log's last entry when this member started. Logins up to this entry create no auth tokens when they
     /// are replayed, because a restart must invalidate the tokens.
-    last_at_start: (u64, u64),
+    last_at_start: (Term, Index),
 }
 
 impl ApplyQueue {
-    pub(super) fn new(last_at_start: (u64, u64)) -> Self {
+    /// An empty queue for a member whose log ends with an entry of `last_term` at `last_index`.
+    pub(super) fn new(last_term: Term, last_index: Index) -> Self {
         Self {
             limit: Index(u64::MAX),
             work: usize::MAX,
             spent: usize::MAX,
             turn: usize::MAX,
-            last_at_start,
+            last_at_start: (last_term, last_index),
             ..Self::default()
         }
     }
@@ -173,7 +174,9 @@ impl ApplyQueue {
         let outcomes = state.apply(entry, &mut prepared, &mut left);
         self.spend(if outcomes.is_pending() { given } else { given - left });
         self.has_changed_members |= !std::ptr::eq(members, state.store().members());
-        self.first = outcomes.is_pending().then_some(prepared);
+        if outcomes.is_pending() {
+            self.first = Some(prepared);
+        }
         Ok(outcomes)
     }
 }
@@ -181,7 +184,10 @@ impl ApplyQueue {
 impl<D: Disk, P, R> Driver<D, P, R> {
     /// The log entry at `index`. `None` if it is already applied, or beyond the log's end.
     pub(crate) fn unapplied_entry(&self, index: Index) -> Option<&Entry> {
-        self.node.raw.store().get(index.0).filter(|_| index > self.applied())
+        if index <= self.applied() {
+            return None;
+        }
+        self.node.raw.store().get(index.0)
     }
 
     /// Whether entries are queued or applied that are not durable in this member's log.
@@ -242,7 +248,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             "invariant: an empty apply queue has no bytes"
         );
         let proposal = self.pending.take(&entry.context);
-        let former = self.pending.end_former_terms(entry.term);
+        let former = self.pending.end_former_terms(Term(entry.term));
         output.not_applied.extend(former.not_applied);
         output.unknown_outcomes.extend(former.unknown);
         if replay::is_conf_change(entry) {
@@ -258,7 +264,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         output.lease_changes.extend_from_slice(store.lease_changes());
         // Ignore logins and token invalidations in entries from before this member started, so that a replay revives no auth
         // tokens. Compare the term as well as the index: a new leader may have overwritten the log's end.
-        if (entry.term, entry.index) > self.queue.last_at_start {
+        if (Term(entry.term), Index(entry.index)) > self.queue.last_at_start {
             output.auth_changes.extend_from_slice(store.auth_changes());
         }
         output.members_changed |= std::mem::take(&mut self.queue.has_changed_members);

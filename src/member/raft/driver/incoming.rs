@@ -59,7 +59,7 @@ pub(super) fn must_ignore(message: &Message, node: &Node, writer: &LogWriter<imp
     match message.get_msg_type() {
         // A leader ignores responses while its vote is not durable: it has sent no append or heartbeat in its term yet.
         MsgAppendResponse | MsgHeartbeatResponse
-            if is_current && !writer.is_vote_durable((raft.term, raft.vote)) =>
+            if is_current && !writer.is_vote_durable(node.term(), MemberId(raft.vote)) =>
         {
             leads
         }

@@ -45,7 +45,10 @@ impl Node {
 
     /// The leader, if one is known.
     pub fn leader(&self) -> Option<MemberId> {
-        (self.raw.raft.leader_id != 0).then_some(MemberId(self.raw.raft.leader_id))
+        match self.raw.raft.leader_id {
+            0 => None,
+            id => Some(MemberId(id)),
+        }
     }
 
     /// Index of the last entry known to be committed.

@@ -27,13 +27,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if self.node.step_proposal(Entry { data: batch, context, ..Entry::default() }).is_err() {
             return Err((Unavailable::NoLeader, proposal));
         }
-        let now = self.clock.now;
-        let term = self.node.raw.raft.term;
         // A proposal is bound if only this term's leader can append it. If it is lost in a change of leader, it can then be
         // repeated without being applied twice. A follower's proposal is bound only with the feature `BoundProposals`.
         let is_bound = self.node.raw.raft.state == StateRole::Leader
             || self.members().version().has(Feature::BoundProposals);
-        self.pending.insert(id, (now, term), is_bound, proposal);
+        self.pending.insert(id, self.clock.now, self.node.term(), is_bound, proposal);
         Ok(())
     }
 
@@ -51,7 +49,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// to [`Driver::propose_change`]. The caller gets `proposal` back with the change's outcome, or when that stays unknown.
     pub fn register_change(&mut self, batch: &[u8], proposal: P) -> Bytes {
         let id = self.pending.next_id();
-        self.pending.insert(id, (self.clock.now, self.node.raw.raft.term), false, proposal);
+        self.pending.insert(id, self.clock.now, self.node.term(), false, proposal);
         [&id.to_bytes(), batch].concat().into()
     }
 
@@ -137,8 +135,13 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Proposes an empty entry, and returns its index. `None` unless this member leads and can append now.
     pub(crate) fn append_empty_entry(&mut self) -> Option<Index> {
-        let may = self.node.leads() && self.node.can_propose() && self.writer.has_space(1, 0);
-        (may && self.node.step_proposal(Entry::default()).is_ok()).then(|| self.node.last_index())
+        let can_append =
+            self.node.leads() && self.node.can_propose() && self.writer.has_space(1, 0);
+        if !can_append {
+            return None;
+        }
+        self.node.step_proposal(Entry::default()).ok()?;
+        Some(self.node.last_index())
     }
 
     /// Requests one read index for all `readers`.

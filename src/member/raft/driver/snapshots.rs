@@ -151,9 +151,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub fn install_snapshot(&mut self, message: Message, store: Store) -> Result<(), Fatal> {
         assert!(self.writer.is_idle(), "invariant: no write to the log is in flight");
         assert!(!self.store().is_applying(), "invariant: no entry is applied in part");
-        let applied = store.applied().0;
-        let term = store.term().0;
-        assert!(applied > self.applied().0, "invariant: a snapshot is ahead of the store");
+        let applied = store.applied();
+        assert!(applied > self.applied(), "invariant: a snapshot is ahead of the store");
         debug_assert!(
             !self.store().engine().has_jobs(),
             "invariant: no job uses the replaced files"
@@ -161,8 +160,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         // Pass `MsgSnapshot` to raft-rs before resetting the in-memory log: raft-rs skips a snapshot whose index is in its log.
         self.node.raw.step(message)?;
         assert!(self.node.raw.snap().is_some(), "invariant: raft-rs accepts snapshot {applied}");
-        self.node.raw.mut_store().restart((applied, term));
-        self.writer.log.restart(applied);
+        self.node.raw.mut_store().restart(applied, store.term());
+        self.writer.log.restart(applied.0);
         self.state.replace(store);
         self.queue.clear();
         self.pending.unbind_all();

@@ -51,7 +51,9 @@ impl Speed {
             }
             Tick::Idle => {
                 self.idle = (self.idle + 1) % IDLE_TICKS;
-                self.late = self.late.saturating_sub(u32::from(self.idle == 0));
+                if self.idle == 0 {
+                    self.late = self.late.saturating_sub(1);
+                }
             }
         }
         let is_slow = self.is_late(timeout) || self.is_slow && self.late > 0;
@@ -118,9 +120,13 @@ impl Speeds {
         }
         has_changed |= self.observe_followers(node, timeout);
         if has_changed {
+            let mut slow = Vec::new();
+            if self.own.is_slow {
+                slow.push(MemberId(own));
+            }
             let followers = self.followers.iter().filter(|(_, it)| it.speed.is_slow);
-            let slow = followers.map(|(id, _)| MemberId(*id));
-            self.slow = self.own.is_slow.then_some(MemberId(own)).into_iter().chain(slow).collect();
+            slow.extend(followers.map(|(id, _)| MemberId(*id)));
+            self.slow = slow.into();
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
-use urd_base::ids::Index;
+use urd_base::ids::{Index, MemberId, Term};
 use urd_base::limits;
 use urd_wal::disk::Disk;
 use urd_wal::{CloseError, Completed, Log, WriteNumber};
@@ -203,19 +203,20 @@ impl<D: Disk> LogWriter<D> {
         self.in_flight.iter().rfind(|it| it.has_vote).map(|it| it.write)
     }
 
-    /// Whether `vote`, as `(term, id of the candidate)`, is this member's newest vote, and is durable.
-    pub(super) fn is_vote_durable(&self, vote: (u64, u64)) -> bool {
-        self.vote == vote && self.vote_in_flight().is_none()
+    /// Whether this member's newest vote is the one for `candidate` in `term`, and is durable.
+    pub(super) fn is_vote_durable(&self, term: Term, candidate: MemberId) -> bool {
+        self.vote == (term.0, candidate.0) && self.vote_in_flight().is_none()
     }
 
     /// Closes the log. With `writes_commit`, first writes the hard state if the log lacks it.
     pub(super) async fn close(mut self, writes_commit: bool) -> Result<(), CloseError> {
-        let state = self.unwritten.take().filter(|_| writes_commit);
-        let state = state.map(|it| entry::encode_hard_state(&it));
-        // If the log refuses the final hard state, as on a full disk, close anyway: a crash also leaves an older commit index.
-        if let Some(Ok(write)) = state.map(|state| self.log.append(Some(&state), &[])) {
-            let completed = write.done.await?;
-            self.log.completed(completed);
+        if writes_commit && let Some(state) = self.unwritten.take() {
+            let state = entry::encode_hard_state(&state);
+            // If the log refuses it, as on a full disk, close anyway: a crash also leaves an older commit index.
+            if let Ok(write) = self.log.append(Some(&state), &[]) {
+                let completed = write.done.await?;
+                self.log.completed(completed);
+            }
         }
         self.log.close().await
     }
@@ -234,7 +235,7 @@ pub(super) struct Barriers {
 impl Barriers {
     /// The log write that must be durable before `message` is sent. `None` if no barrier delays the message.
     pub(super) fn of(self, message: &Message) -> Option<WriteNumber> {
-        let vote = self.vote.filter(|_| !is_independent(message, true));
+        let vote = if is_independent(message, true) { None } else { self.vote };
         let change = self.change.filter(|(change, _)| reports_commit(message, *change));
         vote.max(change.map(|(_, write)| write))
     }

@@ -315,9 +315,10 @@ impl Group {
     /// Completes the oldest write, unless writes are held.
     fn finish_write(&mut self, id: u64) -> bool {
         let node = self.nodes.get_mut(&id).expect("a member");
-        let Some(running) = node.running.as_mut().filter(|_| !node.holds_writes) else {
+        if node.holds_writes {
             return false;
-        };
+        }
+        let Some(running) = node.running.as_mut() else { return false };
         let Some(write) = running.writes.pop_front() else { return false };
         let completed = block_on(write.done).expect("a disk that works");
         let messages = running.driver.write_completed(completed);

@@ -125,8 +125,9 @@ fn old_files_are_compressed_and_removed() {
         (format!("etcd-1970-01-{day:02}T00-00-00.000.log.gz"), text.to_owned())
     };
     let rotation = Rotation { compresses: true, age_max: Some(7 * DAY), ..Rotation::default() };
-    let [first, second, third] = [(18, "3 days old"), (19, "2 days old"), (20, "1 days old")]
-        .map(|(day, text)| compressed(day, text));
+    let first = compressed(18, "3 days old");
+    let second = compressed(19, "2 days old");
+    let third = compressed(20, "1 days old");
     assert_eq!(remaining(rotation), [first, second.clone(), third.clone()]);
     let rotation = Rotation { old_files_max: Some(2), ..Rotation::default() };
     assert_eq!(remaining(rotation), [second, third]);

@@ -27,6 +27,7 @@ use urd_base::identity::Identity;
 use urd_base::ids::{ClusterId, LeaseId, MemberId, Term};
 use urd_base::limits;
 use urd_base::traffic::PeerTraffic;
+use urd_member::defragmentation::DefragmentationStatus;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_member::published::Published;
 use urd_rpc::cors::Origins;
@@ -364,8 +365,8 @@ impl Upkeep for Member {
         1
     }
 
-    fn defragmented(&self, _: u64) -> Option<bool> {
-        Some(true)
+    fn defragmentation_status(&self, _: u64) -> DefragmentationStatus {
+        DefragmentationStatus::Done
     }
 
     fn compaction_hash(&self, _: i64) -> Option<HashKv> {

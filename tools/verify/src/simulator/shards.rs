@@ -137,7 +137,8 @@ impl Shards {
     ) {
         self.shards[nth].batches.add_write(
             || self.now,
-            (0, owner),
+            0,
+            owner,
             |batch| {
                 caller.inspect(|caller| batch.append_caller(caller));
                 batch.append_command(command);

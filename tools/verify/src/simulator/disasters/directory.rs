@@ -78,7 +78,7 @@ impl Directory {
             HardState { term: store.term().0, commit: applied, ..HardState::default() };
         let write = async {
             store.write_checkpoint(&disk).await.map_err(|error| error.to_string())?;
-            entry::write_log((disk.clone(), log_options(random)), applied, &hard_state, &[]).await
+            entry::write_log(disk.clone(), log_options(random), applied, &hard_state, &[]).await
         };
         drive(&disk, write).expect("the disk has power").expect("the disk has space");
         Self { disk, record: Some(record), membership: Some(membership), ..Self::empty() }
