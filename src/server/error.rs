@@ -3,7 +3,7 @@
 use std::io;
 
 use thiserror::Error;
-use urd_base::ids::MemberId;
+use urd_base::ids::{MemberId, Revision};
 use urd_base::ownership;
 use urd_member::Failure;
 use urd_member::raft::Fatal;
@@ -117,7 +117,7 @@ pub enum RunError {
         "this member has data of its own (revision {revision}), and --migrate-from begins with an empty cluster: leave it \
          out, or start a new cluster with empty data directories"
     )]
-    NotEmpty { revision: i64 },
+    NotEmpty { revision: Revision },
     #[error("write {path:?}: {source}")]
     Mark { path: std::path::PathBuf, source: io::Error },
     #[error(transparent)]

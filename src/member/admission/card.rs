@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BufMut};
 use serde::{Deserialize, Serialize};
 use urd_base::history::{DiskId, LogId};
-use urd_base::ids::MemberId;
+use urd_base::ids::{Index, MemberId};
 use urd_store::history::{MARKS_MAX, Mark};
 
 use super::marks::Marks;
@@ -34,7 +34,7 @@ pub enum Mismatch {
     /// They have different logs. `None` is a log that has no id yet.
     History { own: Option<LogId>, other: Option<LogId> },
     /// They have one log, and different entries at `index`, or before it.
-    Fork { index: u64 },
+    Fork { index: Index },
     /// They know different disks of `member`, which is a third one. So each may have committed entries that the other lacks.
     Split { member: MemberId, own: DiskId, other: DiskId },
     /// `member`, which is one of the two, has another disk than the other one knows.

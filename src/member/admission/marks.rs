@@ -9,6 +9,7 @@
 //! - A leader has all entries that were committed before its term, so its mark comes after them.
 
 use serde::{Deserialize, Serialize};
+use urd_base::ids::Index;
 use urd_store::history::Mark;
 
 use crate::published::Published;
@@ -34,12 +35,12 @@ impl Marks {
 
     /// The first index at which the two members are known to have forked.
     #[must_use]
-    pub fn fork(&self, other: &Self) -> Option<u64> {
+    pub fn fork(&self, other: &Self) -> Option<Index> {
         self.contradicted_by(other).chain(other.contradicted_by(self)).min()
     }
 
     /// The indexes of those marks of `other` that cannot be of this member's history.
-    fn contradicted_by(&self, other: &Self) -> impl Iterator<Item = u64> {
+    fn contradicted_by(&self, other: &Self) -> impl Iterator<Item = Index> {
         let is_foreign = |mark: &&Mark| {
             if let Some(own) = self.newest.iter().find(|own| own.term == mark.term) {
                 return own != *mark;
@@ -50,6 +51,6 @@ impl Marks {
             let is_binding = mark.index <= other.applied || mark.term >= self.term;
             is_covered && is_binding && mark.index <= self.applied
         };
-        other.newest.iter().filter(is_foreign).map(|mark| mark.index)
+        other.newest.iter().filter(is_foreign).map(|mark| Index(mark.index))
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use urd_base::history::{DiskId, LogId, Origin, Timeline};
 use urd_base::identity::{Identity, InitialMember};
-use urd_base::ids::{ClusterId, MemberId};
+use urd_base::ids::{ClusterId, Index, MemberId};
 use urd_store::Store;
 use urd_store::history::{MARKS_MAX, Mark};
 use urd_store::members::Member;
@@ -143,7 +143,7 @@ fn marks_tell_a_fork_from_a_member_that_lags() {
     let same_term = marks(30, 3, &[(3, 2, 7), (21, 3, 9)]);
     let unapplied = marks(19, 3, &[(3, 2, 7), (21, 3, 9)]);
     for forked in [same_term, unapplied, marks(25, 2, &[(3, 2, 7)])] {
-        assert_eq!((ahead.fork(&forked), forked.fork(&ahead)), (Some(21), Some(21)));
+        assert_eq!((ahead.fork(&forked), forked.fork(&ahead)), (Some(Index(21)), Some(Index(21))));
     }
     let many: Vec<_> = (100..).take(MARKS_MAX).map(|number| (2 * number, number, 1)).collect();
     assert_eq!(marks(9999, 999, &many).fork(&ahead), None, "the older marks are forgotten");
@@ -152,7 +152,7 @@ fn marks_tell_a_fork_from_a_member_that_lags() {
 #[test]
 fn a_new_leader_that_lacks_applied_entries_is_a_fork_before_it_commits() {
     let elected = marks(9, 3, &[(3, 2, 7), (11, 3, 8)]);
-    assert_eq!(elected.fork(&marks(24, 2, &[(3, 2, 7)])), Some(11));
+    assert_eq!(elected.fork(&marks(24, 2, &[(3, 2, 7)])), Some(Index(11)));
     let overtaken_by = marks(24, 4, &[(3, 2, 7), (20, 4, 9)]);
     assert_eq!(elected.fork(&overtaken_by), None, "a later leader has replaced the entry");
 }

@@ -60,14 +60,14 @@ impl ClusterChanges {
     }
 
     /// Whether a membership change is committed, but no log write contains a commit index that covers it.
-    pub(super) fn needs_commit_write(&self, committed: u64) -> bool {
-        self.members.iter().any(|(index, write)| index.0 <= committed && write.is_none())
+    pub(super) fn needs_commit_write(&self, committed: Index) -> bool {
+        self.members.iter().any(|(index, write)| *index <= committed && write.is_none())
     }
 
     /// Records that the log write `write`, or an earlier one, contains the commit index `committed`.
-    pub(super) fn record_commit_write(&mut self, committed: u64, write: WriteNumber) {
+    pub(super) fn record_commit_write(&mut self, committed: Index, write: WriteNumber) {
         for (index, recorded_by) in &mut self.members {
-            if index.0 <= committed {
+            if *index <= committed {
                 recorded_by.get_or_insert(write);
             }
         }
@@ -127,13 +127,13 @@ mod tests {
     #[test]
     fn a_membership_change_is_applied_once_its_commit_is_durable() {
         let mut changes = changes(&[entry(4, false), entry(5, true)]);
-        assert!(!changes.needs_commit_write(4) && changes.needs_commit_write(5));
+        assert!(!changes.needs_commit_write(Index(4)) && changes.needs_commit_write(Index(5)));
         assert!(changes.may_apply(Index(4), write(0)) && !changes.may_apply(Index(5), write(9)));
-        changes.record_commit_write(4, write(1));
+        changes.record_commit_write(Index(4), write(1));
         assert_eq!(changes.first_undurable(write(0)), None);
-        changes.record_commit_write(6, write(2));
-        changes.record_commit_write(7, write(3));
-        assert!(!changes.needs_commit_write(7));
+        changes.record_commit_write(Index(6), write(2));
+        changes.record_commit_write(Index(7), write(3));
+        assert!(!changes.needs_commit_write(Index(7)));
         assert_eq!(changes.first_undurable(write(1)), Some((Index(5), write(2))));
         assert!(!changes.may_apply(Index(5), write(1)) && changes.may_apply(Index(5), write(2)));
         assert_eq!(changes.first_undurable(write(2)), None);
@@ -162,12 +162,12 @@ mod tests {
     fn new_entries_replace_those_from_the_same_index_on() {
         let mut changes = changes(&[entry(4, true), entry(5, true), entry(6, false)]);
         changes.append(&[entry(5, false), entry(6, true)]);
-        changes.record_commit_write(4, write(1));
+        changes.record_commit_write(Index(4), write(1));
         changes.pop_applied();
         assert!(changes.may_apply(Index(5), write(0)) && !changes.may_apply(Index(6), write(9)));
         changes.append(&[]);
-        assert!(changes.needs_commit_write(6));
+        assert!(changes.needs_commit_write(Index(6)));
         changes.clear();
-        assert!(!changes.needs_commit_write(6));
+        assert!(!changes.needs_commit_write(Index(6)));
     }
 }

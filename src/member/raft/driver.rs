@@ -93,14 +93,14 @@ fn replay_log<D: Disk>(
     if let Some(observer) = observer {
         replay::observe_applied(entries, store, observer.as_mut())?;
     }
-    replay::replay(entries, entries.last(), store, |store, entry| {
+    replay::replay(entries, Index(entries.last()), store, |store, entry| {
         bytes += entry.data.len();
         window.append(std::slice::from_ref(&entry));
         if entry.index <= committed.0 {
             replay::apply(store, entry.clone())?;
             replay::observe(store, &entry, observer);
             // Drop applied entries from memory, except for the newest ones, which lagging followers may need.
-            window.shrink(store.applied().0, window_entries, WINDOW_BYTES_MAX);
+            window.shrink(store.applied(), window_entries, WINDOW_BYTES_MAX);
         }
         Ok(())
     })?;
@@ -153,11 +153,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         )?;
         let log_size = LogSize { entries: last.saturating_sub(checkpoint.0), bytes };
         let mut changes = ClusterChanges::default();
-        changes.append(&window.after(store.applied().0));
+        changes.append(&window.after(store.applied()));
         let (stage, conf_state) = removal::at_start(options.member, &store);
         let writer = LogWriter::new(log, &hard_state);
         window.set_initial_state(hard_state, conf_state);
-        let config = options.raft_config(store.applied().0);
+        let config = options.raft_config(store.applied());
         let node =
             Node { raw: RawNode::new(&config, window, &logging::logger())?, stage, last_leader: 0 };
         let queue = ApplyQueue::new(Term(node.raw.raft.raft_log.last_term()), Index(last));
@@ -167,7 +167,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             disks: Disks::default(),
             state: AppliedState::new(store, observer),
             queue,
-            since_checkpoint: LogSinceCheckpoint::new(checkpoint.0 + 1, log_size),
+            since_checkpoint: LogSinceCheckpoint::new(checkpoint.next(), log_size),
             retention: Retention::new(options.window_entries),
             pending: Pending::new(options.member, options.start_id),
             reads: ReadIndex::new(options.member, options.start_id, committed),
@@ -231,7 +231,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         // A removed member leaves once voters report its removal as committed. Learners do not count: they cannot inform voters.
         if self.node.raw.raft.prs().conf().voters().contains(message.from) {
-            self.removal.record_commit(message.commit);
+            self.removal.record_commit(Index(message.commit));
         }
         let stepped = unanswered::step(&mut self.node, message);
         self.mark_term();
@@ -326,7 +326,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.node.raw.mut_store().append(&entries);
         self.changes.append(&entries);
         let has_vote = ready.hs().is_some_and(|state| self.writer.set_hard_state(state));
-        let committed = self.node.committed().0;
+        let committed = self.node.committed();
         let must_write = ready.must_sync()
             || self.writer.has_unwritten_hard_state() && self.changes.needs_commit_write(committed);
         output.write = self.writer.append(&entries, must_write, self.clock.now)?;
@@ -351,7 +351,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             let index = Index(state.index);
             if self.reads.is_of_other_cluster(&state.request_ctx, index) {
                 let leader = self.node.leader().unwrap_or_default();
-                return Err(Fatal::Diverged { leader, index: state.index + 1, committed });
+                return Err(Fatal::Diverged {
+                    leader,
+                    index: state.index + 1,
+                    committed: committed.0,
+                });
             }
             self.reads.confirm(&state.request_ctx, index);
         }
@@ -402,7 +406,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             let applied = self.published().applied();
             let term = self.published().term();
             let conf_state = conf_state::of_members(self.members());
-            self.node.raw.mut_store().set_snapshot(applied.0, term.0, conf_state);
+            self.node.raw.mut_store().set_snapshot(applied, term, conf_state);
         }
         self.published().clone()
     }

@@ -11,6 +11,7 @@ use bytes::{Buf, Bytes};
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, EntryType, HardState};
 use thiserror::Error;
+use urd_base::ids::Index;
 use urd_base::limits::NUMBER_MAX;
 use urd_base::version::NEWER;
 use urd_store::command::{Batch, DecodeError};
@@ -133,15 +134,15 @@ pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, MalformedRecord> {
 pub async fn write_log<D: Disk>(
     disk: D,
     options: urd_wal::Options,
-    base: u64,
+    base: Index,
     hard_state: &HardState,
     payloads: &[[&[u8]; 2]],
 ) -> Result<(), String> {
     let text = |error: &dyn std::error::Error| error.to_string();
     let (mut log, _) = Log::open(disk, options).await.map_err(|error| text(&error))?;
-    log.restart(base);
+    log.restart(base.0);
     let hard_state = encode_hard_state(hard_state);
-    let numbered = (base + 1..).zip(payloads);
+    let numbered = (base.0 + 1..).zip(payloads);
     let records: Vec<_> =
         numbered.map(|(index, &payload)| urd_wal::Entry { index, payload }).collect();
     let mut rest = &records[..];

@@ -1,6 +1,6 @@
 //! Options of the [`Driver`](super::Driver).
 
-use urd_base::ids::MemberId;
+use urd_base::ids::{Index, MemberId};
 use urd_base::limits;
 
 /// Default limit of unacknowledged append messages to one member.
@@ -54,12 +54,12 @@ impl Default for Flow {
 
 impl Options {
     /// The configuration of raft-rs for a store that has applied the entry at `applied`.
-    pub(super) fn raft_config(&self, applied: u64) -> raft::Config {
+    pub(super) fn raft_config(&self, applied: Index) -> raft::Config {
         raft::Config {
             id: self.member.0,
             election_tick: self.election_ticks,
             heartbeat_tick: 1,
-            applied,
+            applied: applied.0,
             max_size_per_msg: self.flow.message_bytes,
             max_inflight_msgs: self.flow.appends_in_flight,
             check_quorum: true,

@@ -277,8 +277,8 @@ fn a_snapshot_goes_only_to_a_follower_that_has_responded() {
     let mut leader = Member::leader();
     let last = leader.node.raft.raft_log.last_index();
     let term = leader.node.raft.term;
-    leader.node.mut_store().shrink(last, 0, 0);
-    leader.node.mut_store().set_snapshot(last, term, conf(&[1, 2, 3], &[]));
+    leader.node.mut_store().shrink(Index(last), 0, 0);
+    leader.node.mut_store().set_snapshot(Index(last), Term(term), conf(&[1, 2, 3], &[]));
     leader.progress(3).resume();
     leader.node.raft.send_append(3);
     assert_eq!(leader.queued(MessageType::MsgSnapshot), 0);

@@ -90,14 +90,15 @@ pub fn hard_state<D: ReadDisk>(
 /// An entry is missing or invalid.
 pub fn replay_all<D: ReadDisk>(
     entries: &Entries<'_, D>,
-    commit: u64,
+    commit: Index,
     own: MemberId,
     store: &mut Store,
 ) -> Result<(), Fatal> {
     if follows(entries, store)? {
-        replay(entries, commit.min(entries.last()), store, apply)?;
+        let last = Index(entries.last());
+        replay(entries, commit.min(last), store, apply)?;
         if store.members().conf().0.iter().all(|voter| *voter == own) {
-            replay(entries, entries.last(), store, apply)?;
+            replay(entries, last, store, apply)?;
         }
     }
     store.publish();
@@ -110,7 +111,7 @@ pub fn replay_all<D: ReadDisk>(
 /// readahead is off meanwhile: if the store is larger than the memory, it would evict the prefetched pages.
 pub(super) fn replay<D: ReadDisk>(
     entries: &Entries<'_, D>,
-    last: u64,
+    last: Index,
     store: &mut Store,
     mut take: impl FnMut(&mut Store, Entry) -> Result<(), Fatal>,
 ) -> Result<(), Fatal> {
@@ -132,7 +133,7 @@ pub(super) fn replay<D: ReadDisk>(
             lot.into_iter().try_for_each(|entry| take(store, entry))
         })
     };
-    for_each_entry(entries, first, last, |entry| {
+    for_each_entry(entries, first, last.0, |entry| {
         bytes += entry.data.len();
         next.push(entry);
         if bytes < LOT_BYTES {

@@ -60,9 +60,9 @@ impl Window {
     }
 
     /// Removes applied entries from the front while the window exceeds one of the limits.
-    pub(super) fn shrink(&mut self, applied: u64, entries_max: usize, bytes_max: usize) {
+    pub(super) fn shrink(&mut self, applied: Index, entries_max: usize, bytes_max: usize) {
         while (self.entries.len() > entries_max || self.bytes > bytes_max)
-            && let Some(removed) = self.entries.pop_front_if(|front| front.index <= applied)
+            && let Some(removed) = self.entries.pop_front_if(|front| front.index <= applied.0)
         {
             self.base_index = removed.index;
             self.base_term = removed.term;
@@ -72,15 +72,15 @@ impl Window {
     }
 
     /// The entries after `index`. Panics if one of them has already been dropped from memory.
-    pub(super) fn after(&self, index: u64) -> Vec<Entry> {
+    pub(super) fn after(&self, index: Index) -> Vec<Entry> {
         let skip =
-            index.checked_sub(self.base_index).expect("invariant: the window has the entries");
+            index.0.checked_sub(self.base_index).expect("invariant: the window has the entries");
         let skip = usize::try_from(skip).expect("invariant: the window fits in memory");
         self.entries.range(skip.min(self.entries.len())..).cloned().collect()
     }
 
-    pub(super) fn get(&self, index: u64) -> Option<&Entry> {
-        self.entries.get(usize::try_from(index.checked_sub(self.base_index + 1)?).ok()?)
+    pub(super) fn get(&self, index: Index) -> Option<&Entry> {
+        self.entries.get(usize::try_from(index.0.checked_sub(self.base_index + 1)?).ok()?)
     }
 
     /// Sets the hard state and the configuration that raft-rs reads when it starts.
@@ -89,8 +89,8 @@ impl Window {
     }
 
     /// The index of the entry before the first one in memory.
-    pub(super) fn base_index(&self) -> u64 {
-        self.base_index
+    pub(super) fn base_index(&self) -> Index {
+        Index(self.base_index)
     }
 
     /// Total size of the data of the raft entries that are kept in memory.
@@ -99,9 +99,9 @@ impl Window {
     }
 
     /// Sets the snapshot that raft-rs announces to a follower that needs entries from before the window.
-    pub(super) fn set_snapshot(&mut self, index: u64, term: u64, conf_state: ConfState) {
-        self.snapshot.index = index;
-        self.snapshot.term = term;
+    pub(super) fn set_snapshot(&mut self, index: Index, term: Term, conf_state: ConfState) {
+        self.snapshot.index = index.0;
+        self.snapshot.term = term.0;
         self.snapshot.set_conf_state(conf_state);
     }
 
@@ -241,7 +241,7 @@ mod tests {
         let none = window.snapshot(0, 2).unwrap_err();
         assert_eq!(none, raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         let conf_state = ConfState { voters: vec![1, 2], ..ConfState::default() };
-        window.set_snapshot(7, 3, conf_state.clone());
+        window.set_snapshot(Index(7), Term(3), conf_state.clone());
         assert!(window.snapshot(8, 2).is_err(), "the follower needs a later one");
         let snapshot = window.snapshot(0, 2).unwrap();
         let metadata = snapshot.get_metadata();
@@ -265,7 +265,7 @@ mod tests {
     fn only_applied_entries_are_removed() {
         let mut window = window();
         window.append(&[entry(1, 1, 1), entry(2, 1, 1), entry(3, 1, 1)]);
-        window.shrink(2, 0, 0);
+        window.shrink(Index(2), 0, 0);
         assert_eq!(window.first_index().unwrap(), 3);
         assert_eq!(window.term(2).unwrap(), 1, "the base keeps its term");
         let old = window.entries(2, 4, None, context()).unwrap_err();

@@ -41,7 +41,7 @@ use self::findings::{Findings, LogState};
 use self::marker::Marker;
 pub use self::pieces::{Offer, Pieces, Wanted};
 pub(super) use self::serving::Orders;
-use urd_base::ids::MemberId;
+use urd_base::ids::{Index, MemberId};
 use urd_store::Store;
 use urd_store::storage;
 
@@ -118,7 +118,7 @@ impl<D: Disk> Repair<D> {
             super::raft::entry::write_log(
                 log,
                 options,
-                tail.base,
+                Index(tail.base),
                 &tail.hard_state,
                 &tail.payloads(),
             )

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use futures_lite::future::block_on;
 use tonic::Status;
 use urd_base::identity::Identity;
-use urd_base::ids::{MemberId, Revision, Term};
+use urd_base::ids::{LeaseId, MemberId, Revision, Term};
 use urd_base::takeover::{Keys, Program, Report};
 use urd_base::tls;
 use urd_base::url::Url;
@@ -58,7 +58,7 @@ pub(super) struct Session {
     client: Client,
     pub(super) endpoints: Vec<Url>,
     /// The report's lease, and the time of its last renewal.
-    lease: Option<(i64, Instant)>,
+    lease: Option<(LeaseId, Instant)>,
 }
 
 impl Session {
@@ -120,13 +120,13 @@ impl Session {
         {
             // A renewal has a long timeout, and could delay the switch.
             if fresh.is_none() && !report.is_prepared {
-                let is_alive = block_on(self.client.keep_alive(id))? > 0;
+                let is_alive = block_on(self.client.keep_alive(id.0))? > 0;
                 self.lease = if is_alive { Some((id, Instant::now())) } else { None };
             }
             return Ok(());
         }
         self.lease = None;
-        let lease = match fresh {
+        let (lease, renewed_at) = match fresh {
             Some(lease) => lease,
             None => (self.grant(timeout)?, Instant::now()),
         };
@@ -139,14 +139,14 @@ impl Session {
         };
         let put = self.client.unary_within(timeout, "/etcdserverpb.KV/Put", request);
         let _: pb::PutResponse = block_on(put)?;
-        self.lease = Some(lease);
+        self.lease = Some((lease, renewed_at));
         Ok(())
     }
 
-    fn grant(&self, timeout: Duration) -> Result<i64, Status> {
+    fn grant(&self, timeout: Duration) -> Result<LeaseId, Status> {
         let request = pb::LeaseGrantRequest { id: 0, ttl: LEASE_SECONDS };
         let grant = self.client.unary_within(timeout, "/etcdserverpb.Lease/LeaseGrant", request);
-        block_on(grant).map(|granted: pb::LeaseGrantResponse| granted.id)
+        block_on(grant).map(|granted: pb::LeaseGrantResponse| LeaseId(granted.id))
     }
 
     /// Orders all members to run `program`, unless the order has changed since `board` was read.

@@ -61,8 +61,8 @@ impl CompactionHashes {
     }
 
     /// The `HashKV` result saved for the compaction at `revision`. `None` unless that compaction is recent and has been hashed.
-    pub fn get(&self, revision: i64) -> Option<HashKv> {
-        lock(&self.hashes).iter().find(|hash| hash.revision == revision).copied()
+    pub fn get(&self, revision: Revision) -> Option<HashKv> {
+        lock(&self.hashes).iter().find(|hash| hash.revision == revision.0).copied()
     }
 }
 

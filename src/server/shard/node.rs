@@ -242,7 +242,7 @@ impl Upkeep for Shard {
     }
 
     fn compaction_hash(&self, revision: i64) -> Option<HashKv> {
-        self.shared.compaction_hashes.get(revision)
+        self.shared.compaction_hashes.get(Revision(revision))
     }
 
     fn conflicts(&self) -> Vec<(MemberId, String)> {

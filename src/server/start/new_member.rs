@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use futures_lite::future::block_on;
 use raft::eraftpb::{Entry, HardState};
 use thiserror::Error;
+use urd_base::ids::Index;
 use urd_base::limits;
 use urd_base::random;
 use urd_config::{MEMBER, log_dir, snap_dir, state_dir, tree_dir};
@@ -229,7 +230,7 @@ impl NewMember {
         entries: &[Entry],
         log_directory: &Path,
     ) -> Result<(), Error> {
-        let applied = store.as_ref().map_or(0, |store| store.applied().0);
+        let applied = store.as_ref().map_or(Index(0), Store::applied);
         let is_for_newer = self.write_checkpoint(store).await?;
         write_log(log_directory, applied, hard_state, entries).await.map_err(|reason| {
             let directory = log_directory.to_owned();
@@ -280,7 +281,7 @@ impl Drop for NewMember {
 /// Writes a log that continues after the entry `applied`.
 async fn write_log(
     directory: &Path,
-    applied: u64,
+    applied: Index,
     hard_state: &HardState,
     entries: &[Entry],
 ) -> Result<(), String> {
@@ -297,7 +298,7 @@ async fn write_log(
 #[cfg(test)]
 mod tests {
     use urd_base::identity::InitialMember;
-    use urd_base::ids::{Index, MemberId};
+    use urd_base::ids::MemberId;
     use urd_wal::disk::read_only::ReadOnlyDisk;
 
     use super::*;

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use futures_lite::future::block_on;
 use raft::eraftpb::{Entry, HardState};
 use thiserror::Error;
-use urd_base::ids::{MemberId, Revision, Term};
+use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_config::Config;
 use urd_formats::etcd::import::Source;
 use urd_formats::etcd::new_member::{self, RaftState};
@@ -102,7 +102,7 @@ impl Member {
         let entries = log.entries();
         bootstrap::begin(&mut store, &identity, &entries);
         let commit = replay::hard_state(&entries, log.hard_state(), &store)?.commit;
-        replay::replay_all(&entries, commit, MemberId(identity.member_id), &mut store)?;
+        replay::replay_all(&entries, Index(commit), MemberId(identity.member_id), &mut store)?;
         Ok((data_dir, Self::new(identity, &log, store)?))
     }
 

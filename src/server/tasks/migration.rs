@@ -74,7 +74,7 @@ fn check(migration: &Migration, view: &View, data_dir: &Path) -> Result<(), RunE
             return synced.map_err(|source| RunError::Mark { path: mark, source });
         }
         if !mark.exists() {
-            return Err(RunError::NotEmpty { revision: view.revision().0 });
+            return Err(RunError::NotEmpty { revision: view.revision() });
         }
         tracing::warn!(
             "--migrate-from has no effect any more: the migration is finished, and the flag can be removed"

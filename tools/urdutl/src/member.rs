@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use futures_lite::future::block_on;
-use urd_base::ids::MemberId;
+use urd_base::ids::{Index, MemberId};
 use urd_engine::Engine;
 use urd_member::raft::replay;
 use urd_server::admission::disk_file;
@@ -171,7 +171,7 @@ pub(crate) fn replay(
     }
     let hard_state = replay::hard_state(&entries, log.hard_state(), store)?;
     let own = identity.map_or(MemberId(0), |identity| MemberId(identity.member_id));
-    Ok(replay::replay_all(&entries, hard_state.commit, own, store)?)
+    Ok(replay::replay_all(&entries, Index(hard_state.commit), own, store)?)
 }
 
 fn warn(text: &str) {

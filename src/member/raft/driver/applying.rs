@@ -187,7 +187,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if index <= self.applied() {
             return None;
         }
-        self.node.raw.store().get(index.0)
+        self.node.raw.store().get(index)
     }
 
     /// Whether entries are queued or applied that are not durable in this member's log.
@@ -207,7 +207,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let applied = self.applied();
         let indexes = self.queue.last(applied).0 + 1..=log.committed;
         let entries: Vec<Entry> =
-            indexes.map_while(|index| self.node.raw.store().get(index).cloned()).collect();
+            indexes.map_while(|index| self.node.raw.store().get(Index(index)).cloned()).collect();
         let has_entries = !entries.is_empty();
         self.queue.extend(entries, applied);
         has_entries

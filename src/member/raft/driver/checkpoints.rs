@@ -25,7 +25,7 @@ impl LogSize {
 /// Tracks the first index and the size of the raft log after the store's newest checkpoint.
 pub(super) struct LogSinceCheckpoint {
     /// Index of the first entry after the checkpoint.
-    first: u64,
+    first: Index,
     /// Size of the log since the checkpoint, without the part that a checkpoint in progress covers.
     pub(super) size: LogSize,
     /// Size and last index of the part of the log that a checkpoint in progress covers.
@@ -33,7 +33,7 @@ pub(super) struct LogSinceCheckpoint {
 }
 
 impl LogSinceCheckpoint {
-    pub(super) fn new(first: u64, size: LogSize) -> Self {
+    pub(super) fn new(first: Index, size: LogSize) -> Self {
         Self { first, size, covered: Default::default() }
     }
 
@@ -41,9 +41,9 @@ impl LogSinceCheckpoint {
     fn trim_log(&mut self, log: &mut Log<impl Disk>, index: Index, needed: Option<Index>) {
         // Trim no further than the log's end: the log may lack the last applied entries, if a quorum of others has them.
         let end = index.0.min(log.last_index()) + 1;
-        let former = std::mem::replace(&mut self.first, end);
+        let former = std::mem::replace(&mut self.first, Index(end));
         // Trim up to the previous checkpoint even if the archive needs older entries, so a stuck archive cannot fill the disk.
-        log.trim_prefix(needed.map_or(end, |needed| needed.0.max(former).min(end)));
+        log.trim_prefix(needed.map_or(end, |needed| needed.0.max(former.0).min(end)));
     }
 }
 

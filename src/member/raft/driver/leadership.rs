@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use raft::{Progress, StateRole};
-use urd_base::ids::MemberId;
+use urd_base::ids::{Index, MemberId};
 use urd_store::members::{Members, is_started};
 
 use super::node::Node;
@@ -95,9 +95,9 @@ pub(super) struct Leadership {
     /// The voters that rank higher than this leader, each with the reason and the time since which it holds.
     higher: BTreeMap<MemberId, (Reason, u64)>,
     /// The commit index of one to two election timeouts ago. A voter that lacks it lags.
-    expected: u64,
+    expected: Index,
     /// The next value of `expected`, and the time at which it was the commit index.
-    sample: Option<(u64, u64)>,
+    sample: Option<(Index, u64)>,
     last_transfer: Option<u64>,
     /// The number of recent transfers to a higher priority.
     doublings: u32,
@@ -111,7 +111,7 @@ impl Leadership {
             return;
         }
         let timeout = node.raw.raft.election_timeout() as u64;
-        self.sample_commit(node.committed().0, now, timeout);
+        self.sample_commit(node.committed(), now, timeout);
         if self.last_transfer.is_some_and(|last| now >= last + CALM * timeout) {
             self.doublings = 0;
         }
@@ -160,7 +160,7 @@ impl Leadership {
         best.map(|(.., id)| id)
     }
 
-    fn sample_commit(&mut self, committed: u64, now: u64, timeout: u64) {
+    fn sample_commit(&mut self, committed: Index, now: u64, timeout: u64) {
         match self.sample {
             Some((_, taken)) if now < taken + timeout => return,
             Some((index, _)) => self.expected = index,
@@ -189,7 +189,7 @@ impl Leadership {
         let has_majority = !reached.contains_key(&id) || 2 * rank.reach as usize > voters;
         rank.has_working_disk
             && has_majority
-            && progress.matched >= self.expected
+            && progress.matched >= self.expected.0
             && !unreached.contains(&id)
     }
 

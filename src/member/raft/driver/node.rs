@@ -113,7 +113,7 @@ impl Node {
 
     /// Index, term and batch of the log's entries after `applied`, committed or not.
     pub fn entries_after(&self, applied: Index) -> Vec<(Index, Term, Bytes)> {
-        let entries = self.raw.store().after(applied.0).into_iter();
+        let entries = self.raw.store().after(applied).into_iter();
         entries.map(|entry| (Index(entry.index), Term(entry.term), entry.data)).collect()
     }
 
@@ -138,7 +138,7 @@ impl Node {
     /// - A sole voter wins at once, and raft-rs requires all entries of a new leader to be durable.
     pub(super) fn must_not_campaign(&self) -> bool {
         let raft = &self.raw.raft;
-        let is_lagging = raft.raft_log.applied < self.raw.store().base_index();
+        let is_lagging = raft.raft_log.applied < self.raw.store().base_index().0;
         is_lagging || raft.state != StateRole::Leader && self.would_win_undurable()
     }
 

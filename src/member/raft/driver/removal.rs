@@ -30,8 +30,8 @@ pub(super) struct Removal {
 
 impl Removal {
     /// Records the commit index that another voter has reported.
-    pub(super) fn record_commit(&mut self, commit: u64) {
-        self.reported_commit = self.reported_commit.max(Index(commit));
+    pub(super) fn record_commit(&mut self, commit: Index) {
+        self.reported_commit = self.reported_commit.max(commit);
     }
 
     /// Whether this member was removed and may stop. Its vote may be needed until other voters know that the removal is

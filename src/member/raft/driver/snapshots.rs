@@ -90,7 +90,7 @@ impl Retention {
         self.update(node.raw.raft.prs(), state.published().applied());
         let not_needed = self.catching_up.values().copied().fold(applied, Index::min);
         let window = node.raw.mut_store();
-        window.shrink(not_needed.0, entries, bytes);
+        window.shrink(not_needed, entries, bytes);
         if window.bytes() > limits::CATCH_UP_BYTES_MAX {
             // Stop keeping entries for followers that catch up too slowly. They will need another snapshot.
             self.clear();
@@ -142,7 +142,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Removes all applied entries from memory, so that a test need not fill the window.
     #[cfg(test)]
     pub(in crate::raft) fn remove_applied_entries(&mut self) {
-        let applied = self.applied().0;
+        let applied = self.applied();
         self.node.raw.mut_store().shrink(applied, 0, 0);
     }
 

@@ -466,12 +466,12 @@ fn an_offline_replay_gives_the_same_store_as_a_restart() {
     // The last write contains the commit index from before its entry.
     let hard_state = replay::hard_state(&entries, offline.hard_state(), &store).unwrap();
     assert!((1..entries.last()).contains(&hard_state.commit), "{hard_state:?}");
-    replay::replay_all(&entries, hard_state.commit, MemberId(1), &mut store).unwrap();
+    replay::replay_all(&entries, Index(hard_state.commit), MemberId(1), &mut store).unwrap();
     assert_eq!(store.view().hash_kv(0).unwrap(), hash);
     assert_eq!(store.applied().0, entries.last());
     // The log's member is not the sole voter: another leader may have replaced the uncommitted entries.
     let mut store = first_store();
-    replay::replay_all(&entries, hard_state.commit, MemberId(2), &mut store).unwrap();
+    replay::replay_all(&entries, Index(hard_state.commit), MemberId(2), &mut store).unwrap();
     assert_eq!(store.applied().0, hard_state.commit);
 }
 

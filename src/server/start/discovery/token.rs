@@ -17,6 +17,7 @@ use futures_lite::future::block_on;
 use prost::Message;
 use tonic::{Code, Status};
 use urd_base::identity;
+use urd_base::ids::Revision;
 use urd_base::url;
 use urd_client::Client;
 use urd_config::discovery::Registry;
@@ -102,7 +103,7 @@ impl Registration {
                 found = members.len(),
                 "waiting for the other members to register"
             );
-            self.wait(revision + 1).await;
+            self.wait(revision.next()).await;
         }
     }
 
@@ -121,12 +122,12 @@ impl Registration {
     }
 
     /// Reads the registered members in the order of registration. Also returns the discovery cluster's revision at that read.
-    async fn members(&self) -> Result<(Vec<KeyValue>, i64), TokenError> {
+    async fn members(&self) -> Result<(Vec<KeyValue>, Revision), TokenError> {
         let (key, range_end) = self.range();
         let request = pb::RangeRequest { key, range_end, ..pb::RangeRequest::default() };
         let mut found: pb::RangeResponse = self.call(RANGE, request).await?;
         found.kvs.sort_by_key(|member| member.create_revision);
-        Ok((found.kvs, found.header.unwrap_or_default().revision))
+        Ok((found.kvs, Revision(found.header.unwrap_or_default().revision)))
     }
 
     /// Fails if `size` other members have registered for discovery before this one, so that the new cluster is full.
@@ -143,12 +144,12 @@ impl Registration {
     }
 
     /// Waits until a member registers at `start_revision` or later, or until the watch on the discovery cluster ends.
-    async fn wait(&self, start_revision: i64) {
+    async fn wait(&self, start_revision: Revision) {
         let (key, range_end) = self.range();
         let create = pb::WatchCreateRequest {
             key,
             range_end,
-            start_revision,
+            start_revision: start_revision.0,
             ..pb::WatchCreateRequest::default()
         };
         let request = pb::WatchRequest {

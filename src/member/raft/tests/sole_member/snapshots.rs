@@ -313,13 +313,13 @@ fn an_offline_replay_ignores_entries_of_another_history() {
     let disk = receiver();
     let offline = block_on(Offline::open(disk)).unwrap();
     let mut store = store_of(new_history(1, 20));
-    replay::replay_all(&offline.entries(), LAST, MemberId(3), &mut store).unwrap();
+    replay::replay_all(&offline.entries(), Index(LAST), MemberId(3), &mut store).unwrap();
     assert_eq!(store.applied(), Index(20));
     let mut store = store_of(old_history(1, 20));
-    replay::replay_all(&offline.entries(), LAST, MemberId(3), &mut store).unwrap();
+    replay::replay_all(&offline.entries(), Index(LAST), MemberId(3), &mut store).unwrap();
     assert_eq!(store.applied(), Index(LAST));
     // With other voters, entries after the commit index may be replaced.
     let mut store = store_of(old_history(1, 20));
-    replay::replay_all(&offline.entries(), 25, MemberId(3), &mut store).unwrap();
+    replay::replay_all(&offline.entries(), Index(25), MemberId(3), &mut store).unwrap();
     assert_eq!(store.applied(), Index(25));
 }

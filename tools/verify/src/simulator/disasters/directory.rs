@@ -73,9 +73,9 @@ impl Directory {
     ) -> Self {
         store.begin_cluster(&membership.members);
         let record = DiskRecord::of_restored(DiskId::from_random(random), &store);
-        let applied = store.applied().0;
+        let applied = store.applied();
         let hard_state =
-            HardState { term: store.term().0, commit: applied, ..HardState::default() };
+            HardState { term: store.term().0, commit: applied.0, ..HardState::default() };
         let write = async {
             store.write_checkpoint(&disk).await.map_err(|error| error.to_string())?;
             entry::write_log(disk.clone(), log_options(random), applied, &hard_state, &[]).await
