@@ -23,7 +23,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use urd_base::error::Unavailable;
-use urd_base::ids::{LeaseId, MemberId};
+use urd_base::ids::{LeaseId, MemberId, Revision};
 
 use super::repair::Wanted;
 use crate::lease_request::{LeaseRequest, LeaseResponse};
@@ -232,17 +232,17 @@ fn decode_change_response(bytes: &[u8]) -> Option<ChangeResponse> {
 pub struct HistoryHash {
     pub hash: u32,
     /// The revision before which the history was compacted.
-    pub compacted: i64,
+    pub compacted: Revision,
     /// The revision up to which the keys' history was hashed.
-    pub revision: i64,
+    pub revision: Revision,
 }
 
 impl HistoryHash {
     pub fn encode(self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(20);
         bytes.put_u32_le(self.hash);
-        bytes.put_i64_le(self.compacted);
-        bytes.put_i64_le(self.revision);
+        bytes.put_i64_le(self.compacted.0);
+        bytes.put_i64_le(self.revision.0);
         bytes.freeze()
     }
 
@@ -251,8 +251,8 @@ impl HistoryHash {
             return None;
         }
         let hash = bytes.get_u32_le();
-        let compacted = bytes.get_i64_le();
-        let revision = bytes.get_i64_le();
+        let compacted = Revision(bytes.get_i64_le());
+        let revision = Revision(bytes.get_i64_le());
         Some(Self { hash, compacted, revision })
     }
 }
@@ -300,7 +300,7 @@ mod tests {
             "a reason of a later version"
         );
         assert_eq!(HistoryHash::decode(&[0; 19]), None);
-        let hash = HistoryHash { hash: 1, compacted: -1, revision: 9 };
+        let hash = HistoryHash { hash: 1, compacted: Revision(-1), revision: Revision(9) };
         assert_eq!(HistoryHash::decode(&hash.encode()), Some(hash));
         assert_eq!(Kind::from_byte(0), None);
         assert_eq!(Kind::from_byte(Kind::Hash as u8), Some(Kind::Hash));

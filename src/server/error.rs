@@ -101,7 +101,7 @@ pub enum RunError {
          (InitialCorruptCheck). Remove the member with the wrong data from the cluster and add it again with empty \
          directories, or restore all members from the same backup"
     )]
-    OtherData { own: MemberId, members: String, revision: i64 },
+    OtherData { own: MemberId, members: String, revision: Revision },
     #[error("cannot repair this member's files: {0}")]
     Repair(String),
     #[error(

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 use urd_api::node::{Log, State, linearizable};
-use urd_base::ids::MemberId;
+use urd_base::ids::{MemberId, Revision};
 use urd_config::Config;
 use urd_member::peer_request;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -22,7 +22,8 @@ use urd_store::View;
 use urd_store::command::Kind;
 use urd_system::stop::Stop;
 
-use crate::repair::divergence::{self, Comparer};
+use super::comparer::Comparer;
+use crate::repair::divergence;
 use crate::shard::Shard;
 use crate::tasks::response_log::log_response;
 
@@ -34,56 +35,54 @@ enum Which {
 }
 
 /// Starts the periodic checks of `--corrupt-check-time` and `--compact-hash-check-time`, unless their interval is zero.
-pub fn start(comparer: &Comparer, stop: &Stop, config: &Config) {
+pub fn start(shard: &Rc<Shard>, comparer: &Comparer, stop: &Stop, config: &Config) {
     let checks = [
         (Which::Newest, config.corrupt_check_time),
         (Which::Compacted, config.compact_hash_check_time),
     ];
     for (which, interval) in checks.into_iter().filter(|(_, interval)| !interval.is_zero()) {
-        runtime::spawn_local(run(comparer.clone(), stop.clone(), which, interval)).detach();
+        let checking = run(Rc::clone(shard), comparer.clone(), stop.clone(), which, interval);
+        runtime::spawn_local(checking).detach();
     }
 }
 
-async fn run(comparer: Comparer, stop: Stop, which: Which, interval: Duration) {
-    let shard = &comparer.shard;
-    let mut compared = 0;
+async fn run(shard: Rc<Shard>, comparer: Comparer, stop: Stop, which: Which, interval: Duration) {
+    let mut compared = Revision(0);
     loop {
         runtime::sleep(interval).await;
-        if shard.published().leader != Some(shard.shared().identity.member)
-            || linearizable(shard).await.is_err()
-        {
+        if shard.published().leader != Some(comparer.own) || linearizable(&shard).await.is_err() {
             continue;
         }
         let view = shard.published().view.clone();
         let revision = match which {
-            Which::Newest => view.revision().0,
-            Which::Compacted => view.compacted().0,
+            Which::Newest => view.revision(),
+            Which::Compacted => view.compacted(),
         };
         // Skip a revision that was compared already, since its data cannot change, and a store that was never compacted.
         if revision <= compared {
             continue;
         }
-        if compare(&comparer, &stop, &view, revision).await {
+        if compare(&shard, &comparer, &stop, &view, revision).await {
             compared = revision;
         }
     }
 }
 
 /// Compares the members' hashes at `revision`; one that differs is repaired or flagged CORRUPT. True if all could be compared.
-async fn compare(comparer: &Comparer, stop: &Stop, view: &View, revision: i64) -> bool {
-    let Comparer { shard, transport, .. } = comparer;
-    let Some(poll) = divergence::poll(comparer, view, revision).await else {
-        return false;
-    };
-    let own = shard.shared().identity.member;
-    let right = poll.majority.unwrap_or(poll.hashes[0].1);
-    let timeout = shard.shared().limits.request_timeout();
+async fn compare(
+    shard: &Rc<Shard>,
+    comparer: &Comparer,
+    stop: &Stop,
+    view: &View,
+    revision: Revision,
+) -> bool {
+    let Some(poll) = comparer.poll(view, revision).await else { return false };
+    let Revision(revision) = revision;
+    let right = poll.majority.unwrap_or(poll.own);
     for &(member, _) in poll.hashes.iter().filter(|(_, hash)| *hash != right) {
-        let request =
-            || transport.request(member, peer_request::Kind::Differs as u8, Bytes::new(), timeout);
-        if member == own {
+        if member == comparer.own {
             divergence::replace_own(stop);
-        } else if poll.majority.is_some() && request().await.is_ok() {
+        } else if poll.majority.is_some() && request_replacement(comparer, member).await {
             tracing::error!(%member, revision, "a member has other data than most, and replaces them");
         } else {
             tracing::error!(
@@ -95,6 +94,12 @@ async fn compare(comparer: &Comparer, stop: &Stop, view: &View, revision: i64) -
         }
     }
     poll.hashes.len() == view.members().len()
+}
+
+/// Asks `member` to replace its data. Returns whether it has agreed.
+async fn request_replacement(comparer: &Comparer, member: MemberId) -> bool {
+    let kind = peer_request::Kind::Differs as u8;
+    comparer.transport.request(member, kind, Bytes::new(), comparer.request_timeout).await.is_ok()
 }
 
 fn raise(shard: &Rc<Shard>, member: MemberId) {

@@ -7,17 +7,17 @@
 
 use std::cmp::Ordering;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use urd_api::node::{State, linearizable};
-use urd_base::ids::MemberId;
+use urd_base::ids::{Index, MemberId, Revision};
 use urd_peer::Transport;
 use urd_runtime::{self as runtime, sleep};
 use urd_store::View;
 
-use super::hasher::hash_of;
+use super::comparer::{Comparer, OwnHash};
 use crate::error::RunError;
-use crate::repair::divergence::{self, Comparer};
+use crate::repair::divergence;
 use crate::repair::restart::{self, Cause};
 use crate::shard::Shard;
 use crate::tasks::member_reports;
@@ -30,25 +30,52 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The result of comparing this member's data hash with its peers'. Peers that could not be compared are not counted.
 struct Tally {
-    revision: i64,
+    revision: Revision,
     /// Number of members whose hash equals this member's, itself included.
     same: usize,
     different: Vec<MemberId>,
+}
+
+/// A peer's data, compared with this member's.
+enum PeerData {
+    Same,
+    Different,
+    /// The peer has sent no hash, and has only reached this earlier revision.
+    Lagging(Revision),
+    Unknown,
+}
+
+/// How far a member's store has come.
+#[derive(Clone, Copy)]
+struct StorePosition {
+    applied: Index,
+    /// 0 if it is unknown: earlier releases do not report it.
+    revision: Revision,
+}
+
+impl StorePosition {
+    /// Whether one of the two has a higher revision without a higher index. This detects a member restored from an older
+    /// backup, whose hashes still match.
+    fn contradicts(self, other: Self) -> bool {
+        let revisions = self.revision.cmp(&other.revision);
+        other.revision != Revision(0)
+            && revisions != Ordering::Equal
+            && revisions != self.applied.cmp(&other.applied)
+    }
 }
 
 /// Compares this member's data with its peers', and returns once it may serve clients. `opened` is the store before raft started.
 ///
 /// # Errors
 /// This member's data differ from those of other members.
-pub async fn run(comparer: &Comparer, opened: View) -> Result<(), RunError> {
-    let Comparer { shard, transport, .. } = comparer;
+pub async fn run(shard: &Rc<Shard>, comparer: &Comparer, opened: View) -> Result<(), RunError> {
     // A store that was empty at startup (revision 1) has nothing to compare. Its hash is checked after catching up instead.
     let mut opened = Some(opened).filter(|view| view.revision().0 > 1);
     let mut attempt = 1;
     let Tally { revision, same, different } = loop {
         let view = match &opened {
             Some(view) => {
-                await_majority(shard, transport, view).await;
+                await_majority(shard, &comparer.transport, view).await;
                 view.clone()
             }
             None => current_view(shard).await,
@@ -64,8 +91,7 @@ pub async fn run(comparer: &Comparer, opened: View) -> Result<(), RunError> {
             tally.same.max(tally.different.len()) > view.members().conf().0.len() / 2;
         let is_tied = tally.same == tally.different.len();
         if (has_majority && !is_tied) || compared == members {
-            if tally.different.len() > tally.same && divergence::is_outvoted(comparer, &view).await
-            {
+            if tally.different.len() > tally.same && comparer.is_outvoted(&view).await {
                 restart::now(Cause::Differs, divergence::REASON);
             }
             break tally;
@@ -82,8 +108,9 @@ pub async fn run(comparer: &Comparer, opened: View) -> Result<(), RunError> {
     };
     let members = different.iter().map(MemberId::to_string).collect::<Vec<_>>().join(", ");
     if different.len() >= same {
-        return Err(RunError::OtherData { own: shard.shared().identity.member, members, revision });
+        return Err(RunError::OtherData { own: comparer.own, members, revision });
     }
+    let Revision(revision) = revision;
     if !different.is_empty() {
         tracing::error!(members, revision, "other members have other data than most: replace them");
     } else if same == 1 {
@@ -124,57 +151,65 @@ async fn current_view(shard: &Rc<Shard>) -> View {
     }
 }
 
-async fn compare(Comparer { shard, transport, hasher }: &Comparer, view: &View) -> Tally {
-    let begun = Instant::now();
-    let applied = view.applied().0;
-    let revision = view.revision().0;
+/// Compares `view` with the data of the connected peers. Unlike [`Comparer::poll`], it asks them all at once, and also finds peers
+/// whose hashes match, but whose revision does not fit their applied index.
+async fn compare(comparer: &Comparer, view: &View) -> Tally {
+    let revision = view.revision();
+    let position = StorePosition { applied: view.applied(), revision };
     let mut tally = Tally { revision, same: 1, different: Vec::new() };
-    let Ok(own) = hasher.hash(view.clone(), revision).await else { return tally };
-    // Extend the timeout by twice this member's hashing time, since each peer needs about as long.
-    let timeout = shard.shared().limits.request_timeout() + 2 * begun.elapsed();
-    let members = view.members().iter().map(|member| MemberId(member.id));
-    let others = members.filter(|member| transport.connected_since(*member).is_some());
-    let ask = |member| {
-        let transport = Rc::clone(transport);
-        let response = runtime::spawn_local(async move {
-            let other = member_reports::request(&transport, member).await.unwrap_or_default();
-            let is_same = match contradict((applied, revision), (other.applied, other.revision)) {
-                true => Some(false),
-                false => {
-                    hash_of(&transport, member, own, timeout).await.map(|hash| hash == own.hash)
-                }
-            };
-            (is_same, other.revision)
-        });
-        (member, response)
-    };
-    let mut lagging = Vec::new();
-    for (member, response) in others.map(ask).collect::<Vec<_>>() {
-        match response.await {
-            (Some(true), _) => tally.same += 1,
-            (Some(false), _) => tally.different.push(member),
-            (None, reached) => {
-                lagging.extend((2..revision).contains(&reached).then_some((member, reached)))
-            }
+    let Some(own) = comparer.own_hash(view, revision).await else { return tally };
+    let mut comparisons = Vec::new();
+    for member in view.members().iter().map(|member| MemberId(member.id)) {
+        if comparer.transport.connected_since(member).is_some() {
+            let comparison = compare_with(comparer.clone(), member, position, own);
+            comparisons.push((member, runtime::spawn_local(comparison)));
         }
     }
-    // If no peer has a matching hash, also compare with each lagging peer at that peer's revision. The peers may only seem to
+    let mut lagging = Vec::new();
+    for (member, comparison) in comparisons {
+        match comparison.await {
+            PeerData::Same => tally.same += 1,
+            PeerData::Different => tally.different.push(member),
+            PeerData::Lagging(reached) => lagging.push((member, reached)),
+            PeerData::Unknown => {}
+        }
+    }
+    if tally.same > 1 {
+        return tally;
+    }
+    // No peer has a matching hash, so also compare with each lagging peer at that peer's revision. The peers may only seem to
     // lag, if this member was restored from a different backup with a higher revision.
-    for (member, reached) in lagging.into_iter().filter(|_| tally.same == 1) {
-        if let Ok(own) = hasher.hash(view.clone(), reached).await
-            && hash_of(transport, member, own, timeout).await.is_some_and(|hash| hash != own.hash)
-        {
+    for (member, reached) in lagging {
+        let Some(earlier) = comparer.own_hash(view, reached).await else { continue };
+        // The peer gets as much time as for the first request.
+        let hash = comparer.peer_hash(member, OwnHash { took: own.took, ..earlier }).await;
+        if hash.is_some_and(|hash| hash != earlier.history.hash) {
             tally.different.push(member);
         }
     }
     tally
 }
 
-/// Whether two members' `(applied index, revision)` contradict: one has a higher revision without a higher index. This detects a
-/// member restored from an older backup, whose hashes still match. Revision 0 means unknown (older releases).
-fn contradict(own: (u64, i64), other: (u64, i64)) -> bool {
-    let revisions = own.1.cmp(&other.1);
-    other.1 != 0 && revisions != Ordering::Equal && revisions != own.0.cmp(&other.0)
+/// Compares the data of `member` with this member's, which are at `position` and have the hash `own`.
+async fn compare_with(
+    comparer: Comparer,
+    member: MemberId,
+    position: StorePosition,
+    own: OwnHash,
+) -> PeerData {
+    let report = member_reports::request(&comparer.transport, member).await.unwrap_or_default();
+    let other =
+        StorePosition { applied: Index(report.applied), revision: Revision(report.revision) };
+    if position.contradicts(other) {
+        return PeerData::Different;
+    }
+    let is_lagging = other.revision > Revision(1) && other.revision < position.revision;
+    match comparer.peer_hash(member, own).await {
+        Some(hash) if hash == own.history.hash => PeerData::Same,
+        Some(_) => PeerData::Different,
+        None if is_lagging => PeerData::Lagging(other.revision),
+        None => PeerData::Unknown,
+    }
 }
 
 #[cfg(test)]
@@ -183,11 +218,15 @@ mod tests {
 
     #[test]
     fn a_higher_revision_needs_a_later_entry() {
-        for other in [(10, 5), (9, 5), (9, 4), (11, 5), (11, 9), (10, 0)] {
-            assert!(!contradict((10, 5), other), "{other:?}");
+        let at = |applied, revision| StorePosition {
+            applied: Index(applied),
+            revision: Revision(revision),
+        };
+        for (applied, revision) in [(10, 5), (9, 5), (9, 4), (11, 5), (11, 9), (10, 0)] {
+            assert!(!at(10, 5).contradicts(at(applied, revision)), "{applied}, {revision}");
         }
-        for other in [(10, 4), (10, 6), (9, 6), (11, 4)] {
-            assert!(contradict((10, 5), other), "{other:?}");
+        for (applied, revision) in [(10, 4), (10, 6), (9, 6), (11, 4)] {
+            assert!(at(10, 5).contradicts(at(applied, revision)), "{applied}, {revision}");
         }
     }
 }

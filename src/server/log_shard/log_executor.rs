@@ -33,6 +33,7 @@ use crate::admission::disk_file;
 use crate::admission::rejoins::Rejoins;
 use crate::admission::roster::Roster;
 use crate::error::RunError;
+use crate::hashes::comparer::Comparer;
 use crate::hashes::hasher::Hasher;
 use crate::hashes::{corruption, initial_check};
 use crate::listeners::frontend::Frontend;
@@ -42,7 +43,6 @@ use crate::log_shard;
 use crate::mesh::port::Port;
 use crate::mesh::uplink::Uplink;
 use crate::mesh::{LogEnd, Outbox, ToShard};
-use crate::repair::divergence::Comparer;
 use crate::repair::scrubber::Scrubber;
 use crate::shard::{Shard, Shared};
 use crate::start::claim::Claim;
@@ -101,11 +101,11 @@ impl LogExecutor {
         let hasher = Rc::new(Hasher::new(&shared.cpus));
         let service = self.peer_service(&inbox, &local, &disk, &hasher, &roster);
         let (transport, peer_ports) = self.connect_peers(service, &frontend, &driver);
-        let comparer = Comparer { shard: local, transport: Rc::clone(&transport), hasher };
-        self.start_checks(&comparer, &inbox);
+        let comparer = self.comparer(&transport, hasher);
+        self.start_checks(&local, &comparer, &inbox);
         let is_checked = Cell::new(!self.config.initial_corrupt_check || self.claim.is_first);
         let opened = if is_checked.get() { None } else { Some(driver.publish()) };
-        let check = check_data(&comparer, opened, &is_checked);
+        let check = check_data(&local, &comparer, opened, &is_checked);
         if shared.limits.console {
             sampling::start(&shared, &transport);
             member_reports::start(&shared, &transport);
@@ -261,11 +261,20 @@ impl LogExecutor {
         (transport, accepting)
     }
 
+    fn comparer(&self, transport: &Rc<Transport>, hasher: Rc<Hasher>) -> Comparer {
+        Comparer {
+            own: self.shared.identity.member,
+            request_timeout: self.shared.limits.request_timeout(),
+            transport: Rc::clone(transport),
+            hasher,
+        }
+    }
+
     /// Starts the tasks that look for damaged files, and for data that differ between members.
-    fn start_checks(&self, comparer: &Comparer, inbox: &Rc<Inbox>) {
-        corruption::start(comparer, &self.stop, &self.config);
+    fn start_checks(&self, local: &Rc<Shard>, comparer: &Comparer, inbox: &Rc<Inbox>) {
+        corruption::start(local, comparer, &self.stop, &self.config);
         let scrubber = Scrubber {
-            shard: Rc::clone(&comparer.shard),
+            shard: Rc::clone(local),
             comparer: comparer.clone(),
             inbox: Rc::clone(inbox),
             config: self.config.clone(),
@@ -318,12 +327,13 @@ impl LogExecutor {
 /// Runs the initial corruption check, if `opened` is given: compares that view, taken at the start, with the other members' data.
 /// Returns only if the check fails. If it passes, sets `is_checked` and stays pending.
 async fn check_data(
+    shard: &Rc<Shard>,
     comparer: &Comparer,
     opened: Option<View>,
     is_checked: &Cell<bool>,
 ) -> Result<End, RunError> {
     if let Some(opened) = opened {
-        initial_check::run(comparer, opened).await?;
+        initial_check::run(shard, comparer, opened).await?;
         is_checked.set(true);
     }
     pending().await

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use raft::eraftpb::Message;
 use tokio::sync::oneshot;
-use urd_base::ids::MemberId;
+use urd_base::ids::{MemberId, Revision};
 use urd_member::PeerEvent;
 use urd_member::admission::{Response, Running};
 use urd_member::peer_request::{Kind, PeerRequest};
@@ -134,7 +134,7 @@ impl PeerService {
         let Some(revision) = body.first_chunk::<8>().map(|bytes| i64::from_le_bytes(*bytes)) else {
             return refuse("malformed request for a hash");
         };
-        let hash = self.hasher.hash(self.shared.published.load().view.clone(), revision);
+        let hash = self.hasher.hash(self.shared.published.load().view.clone(), Revision(revision));
         Box::pin(async move { Ok(hash.await.map_err(|rejected| rejected.to_string())?.encode()) })
     }
 }

@@ -20,12 +20,13 @@ use urd_runtime::{self as runtime, Pool};
 use urd_system::stop::Stop;
 use urd_wal::salvage;
 
-use super::divergence::{self, Comparer};
+use super::divergence;
 use super::known::Known;
 use super::restart::{self, Cause, HAS_PEERS};
 use super::session::REPAIRED;
 use super::slow_reader::SlowReader;
 use crate::data_dir::StoredIdentity;
+use crate::hashes::comparer::Comparer;
 use crate::log_shard::inbox::Inbox;
 use crate::shard::Shard;
 use crate::tasks::member_reports;
@@ -116,7 +117,7 @@ impl Scrubber {
             match outcome {
                 Err(damage) => restart::record(Cause::Damaged, &damage),
                 Ok(()) => {
-                    divergence::check_own(&self.comparer, &self.stop).await;
+                    self.compare_data().await;
                     self.write_small_files().await;
                 }
             }
@@ -198,6 +199,11 @@ impl Scrubber {
             }
         }
         Ok(())
+    }
+
+    async fn compare_data(&self) {
+        let view = self.shard.published().view.clone();
+        divergence::check_own(&self.comparer, &view, &self.stop).await;
     }
 
     async fn write_small_files(&self) {

@@ -1,0 +1,122 @@
+//! Collects the members' hashes of a revision. The callers decide what follows from a difference.
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use urd_base::ids::{MemberId, Revision};
+use urd_member::peer_request::{HistoryHash, Kind};
+use urd_peer::Transport;
+use urd_runtime as runtime;
+use urd_store::View;
+
+use super::hasher::Hasher;
+
+/// Time that peers get to apply a revision before this member asks for their hashes of it.
+const LAG: Duration = Duration::from_millis(200);
+
+/// Computes this member's HashKV, and requests those of its peers. Used on the log shard's executor.
+#[derive(Clone)]
+pub struct Comparer {
+    pub own: MemberId,
+    pub request_timeout: Duration,
+    pub transport: Rc<Transport>,
+    pub hasher: Rc<Hasher>,
+}
+
+/// This member's hash of a revision, with which those of its peers are compared.
+#[derive(Clone, Copy)]
+pub struct OwnHash {
+    pub history: HistoryHash,
+    /// The time that hashing took. Each peer needs about as long.
+    pub took: Duration,
+}
+
+/// The members' hashes of one revision.
+pub struct HashPoll {
+    /// This member's hash.
+    pub own: u32,
+    /// Each member's HashKV, this member's first. Omits peers that are silent, lack the revision, or differ in compaction.
+    pub hashes: Vec<(MemberId, u32)>,
+    /// The hash that a majority of all voters has. `None` if no hash has such a majority.
+    pub majority: Option<u32>,
+}
+
+impl Comparer {
+    /// Hashes `view` up to `revision`. `None` if the revision is compacted, or in the future.
+    pub async fn own_hash(&self, view: &View, revision: Revision) -> Option<OwnHash> {
+        let begun = Instant::now();
+        let history = self.hasher.hash(view.clone(), revision).await.ok()?;
+        Some(OwnHash { history, took: begun.elapsed() })
+    }
+
+    /// Requests a peer's hash of the revision that this member has hashed. `None` if the peer does not respond, lacks the
+    /// revision, or has another compacted revision.
+    pub async fn peer_hash(&self, member: MemberId, own: OwnHash) -> Option<u32> {
+        let timeout = self.request_timeout + 2 * own.took;
+        let own = own.history;
+        let Revision(revision) = own.revision;
+        let body = Bytes::copy_from_slice(&revision.to_le_bytes());
+        let other = match self.transport.request(member, Kind::Hash as u8, body, timeout).await {
+            Ok(response) => HistoryHash::decode(&response)?,
+            Err(error) => {
+                tracing::debug!(%member, revision, "no hash to compare with: {error}");
+                return None;
+            }
+        };
+        if other.revision != own.revision || other.compacted != own.compacted {
+            return None;
+        }
+        if other.hash != own.hash {
+            tracing::warn!(%member, revision, own = own.hash, other = other.hash, "the hashes of the keys differ");
+        }
+        Some(other.hash)
+    }
+
+    /// Collects the members' hashes of `revision`. `None` if this member cannot hash it, and during a migration from etcd, in
+    /// which data change without a new revision.
+    pub async fn poll(&self, view: &View, revision: Revision) -> Option<HashPoll> {
+        if view.mirror().is_some() {
+            return None;
+        }
+        let own = self.own_hash(view, revision).await?;
+        runtime::sleep(LAG.saturating_sub(own.took)).await;
+        let mut hashes = vec![(self.own, own.history.hash)];
+        let members = view.members().iter().map(|member| MemberId(member.id));
+        for member in members.filter(|member| *member != self.own) {
+            if let Some(hash) = self.peer_hash(member, own).await {
+                hashes.push((member, hash));
+            }
+        }
+        let majority = majority_hash(&hashes, &view.members().conf().0);
+        Some(HashPoll { own: own.history.hash, hashes, majority })
+    }
+
+    /// Whether a majority of the voters agrees on a hash of the view's revision that differs from this member's.
+    pub async fn is_outvoted(&self, view: &View) -> bool {
+        let Some(poll) = self.poll(view, view.revision()).await else { return false };
+        poll.majority.is_some_and(|hash| hash != poll.own)
+    }
+}
+
+/// The hash that more than half of all `voters` have.
+fn majority_hash(hashes: &[(MemberId, u32)], voters: &[MemberId]) -> Option<u32> {
+    let votes = |wanted: u32| {
+        hashes.iter().filter(|(member, hash)| *hash == wanted && voters.contains(member)).count()
+    };
+    hashes.iter().map(|(_, hash)| *hash).find(|hash| votes(*hash) > voters.len() / 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_majority_counts_silent_voters_and_no_learners() {
+        let voters = [MemberId(1), MemberId(2), MemberId(3)];
+        let majority = |hashes: &[(MemberId, u32)]| majority_hash(hashes, &voters);
+        assert_eq!(majority(&[(MemberId(1), 7), (MemberId(2), 8), (MemberId(3), 8)]), Some(8));
+        assert_eq!(majority(&[(MemberId(1), 7)]), None);
+        assert_eq!(majority(&[(MemberId(1), 7), (MemberId(4), 7)]), None);
+    }
+}
