@@ -20,7 +20,7 @@ use super::error::RefusalReason;
 use super::frame::{self, Hello, Kind, Malformed, Numbered, Purpose};
 use super::remote::{Peers, Remote};
 use super::shared::Shared;
-use super::snapshot_reader;
+use super::snapshot_reader::accept::accept_snapshot;
 
 /// Most connections that are accepted at a time from processes that are not members.
 const UNKNOWN_PEERS_MAX: usize = 64;
@@ -97,9 +97,7 @@ impl Shared {
                 let taken = take_messages(self, &peer, hello.purpose, &mut reader, &writer);
                 or(taken, peer.has_left(self)).await
             }
-            (Purpose::Snapshot, Some(peer)) => {
-                snapshot_reader::accept(self, &peer, reader, writer).await
-            }
+            (Purpose::Snapshot, Some(peer)) => accept_snapshot(self, &peer, reader, writer).await,
             (Purpose::Request, peer) => respond(self, peer.as_deref(), &mut reader, &writer).await,
             // Close the connection: the peer was removed after its HELLO was checked.
             (_, None) => Ok(()),

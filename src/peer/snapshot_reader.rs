@@ -2,7 +2,7 @@
 //!
 //! A new transfer aborts the one under way: the former leader may hang, and the majority may need this member.
 
-mod accept;
+pub(super) mod accept;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -14,7 +14,6 @@ use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_base::traffic::PeerTraffic;
 
-pub(super) use self::accept::accept;
 use super::connection::{Broken, Reader, Writer, within};
 use super::error::SnapshotError;
 use super::frame::{self, Kind};

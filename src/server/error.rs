@@ -18,7 +18,7 @@ pub enum RunError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(transparent)]
-    TakeOver(#[from] super::takeover::Error),
+    TakeOver(#[from] super::takeover::error::Error),
     #[error(transparent)]
     System(SystemError),
     #[error(transparent)]

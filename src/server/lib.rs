@@ -33,6 +33,7 @@
 
 pub mod admission;
 pub mod carrier;
+mod clock;
 pub mod data_dir;
 mod error;
 mod hashes;
@@ -41,6 +42,7 @@ mod log_shard;
 mod mesh;
 mod repair;
 mod shard;
+mod signal;
 pub mod start;
 pub mod takeover;
 mod tasks;

@@ -16,7 +16,7 @@ use crate::transfer::Transfer;
 const PEER_SNAPSHOT_HEADER_BYTES_MAX: usize = 1 << 20;
 
 /// Serves a peer's incoming snapshot connection: begins to receive a snapshot, or resumes the newest one after a lost connection.
-pub(crate) async fn accept(
+pub(crate) async fn accept_snapshot(
     shared: &Shared,
     peer: &Remote,
     mut reader: Reader,

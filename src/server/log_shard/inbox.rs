@@ -13,8 +13,8 @@ use urd_member::{Event, PeerEvent, Ticket};
 use urd_runtime as runtime;
 use urd_system::memory_pressure::Prefetcher;
 
-use super::signal::Signal;
 use crate::mesh::ToLog;
+use crate::signal::Signal;
 
 /// The events that tasks of the log shard's executor have queued for the member.
 pub struct Inbox {

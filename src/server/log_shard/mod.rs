@@ -5,7 +5,6 @@ mod end_recorder;
 pub(super) mod inbox;
 pub(super) mod log_executor;
 pub(super) mod peer_service;
-pub(super) mod signal;
 pub(super) mod snapshots;
 pub(super) mod world;
 

@@ -33,11 +33,11 @@ use urd_store::tree::Format;
 use super::inbox::Inbox;
 use super::snapshots;
 use crate::admission::roster::Roster;
+use crate::clock::unix_nanoseconds;
 use crate::data_dir::refuse_first_release;
 use crate::mesh::ToShard;
 use crate::mesh::port::Port;
 use crate::shard::Shared;
-use crate::shard::shared::unix_nanoseconds;
 use crate::shard::tokens;
 use crate::start::member_list;
 

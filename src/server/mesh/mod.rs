@@ -20,7 +20,7 @@ use urd_member::{Response, ShardRequest};
 use urd_net::{Bound, ListenerOptions};
 use urd_runtime::{self as runtime, AcceptedTcpStream};
 
-use super::log_shard::signal::Signal;
+use super::signal::Signal;
 
 /// Capacity of a channel between two shards, in messages.
 const CHANNEL_MESSAGES: usize = 256;

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use urd_monitoring::metrics::Metrics;
 
-use crate::log_shard::signal::Signal;
+use crate::signal::Signal;
 
 /// Entries whose responses wait in the send buffers of connections.
 #[derive(Default)]

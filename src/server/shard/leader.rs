@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use urd_base::ids::MemberId;
 
-use super::shared::unix_nanoseconds;
+use crate::clock::unix_nanoseconds;
 
 /// Tracks the leader as one shard sees it, and since when there has been none.
 #[derive(Default)]

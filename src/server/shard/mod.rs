@@ -53,10 +53,10 @@ use self::lease_requests::LeaseRequests;
 pub use self::shared::Shared;
 use self::threads::Threads;
 use self::waiter::Waiter;
-use super::log_shard::signal::Signal;
 use super::mesh::ToLog;
 use super::mesh::uplink::Uplink;
 use super::mesh::watching::Watching;
+use super::signal::Signal;
 
 /// While a shard is at half of its limit of waiting writes, a connection with more requests in progress than this gets "too many
 /// requests", so that other connections find capacity.

@@ -28,9 +28,9 @@ use urd_store::command::Kind;
 use urd_store::{HashKv, v2};
 use urd_system::logging;
 
-use super::shared::unix_nanoseconds;
 use super::waiter::Waiter;
 use super::{Shard, Shared};
+use crate::clock::unix_nanoseconds;
 
 impl State for Shard {
     fn is_starting(&self) -> bool {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use urd_api::auth::Tokens;
@@ -92,11 +91,4 @@ impl Shared {
         let id = self.cpus.len();
         if id < self.watching.len() { Some(id) } else { None }
     }
-}
-
-/// The current time, in nanoseconds of Unix time.
-pub fn unix_nanoseconds() -> i64 {
-    // A clock before 1970 is wrong, and counts as 0.
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
 }

@@ -8,29 +8,30 @@
 //! there. They [found](urd_member::admission) their cluster at their first start. An initial member without these data gets a
 //! snapshot from the others.
 
+pub(crate) mod error;
+
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use futures_lite::future::block_on;
 use raft::eraftpb::{Entry, HardState};
-use thiserror::Error;
 use urd_base::ids::Index;
 use urd_base::limits;
 use urd_base::random;
 use urd_config::{MEMBER, log_dir, snap_dir, state_dir, tree_dir};
 use urd_engine::Engine;
 use urd_member::raft::entry;
+use urd_store::Store;
 use urd_store::storage;
 use urd_store::tree::Format;
-use urd_store::{Fault, Store};
 use urd_wal::disk::plain::PlainDisk;
 
+pub use self::error::Error;
 use super::{bootstrap, contents};
 use crate::admission::disk_file;
 use crate::data_dir::{
-    self, CHECKPOINT_FILE, DataDir, DataDirError, StoredIdentity, etcd_paths, io_error, listed,
-    log_move, log_owner, sync,
+    self, CHECKPOINT_FILE, DataDir, StoredIdentity, etcd_paths, io_error, log_move, log_owner, sync,
 };
 
 /// The directories and the identity of a new member.
@@ -42,25 +43,6 @@ pub struct Target {
     pub wal_dir: Option<PathBuf>,
     /// The ids of the cluster and the member, and the members that the cluster begins with.
     pub identity: StoredIdentity,
-}
-
-/// Why a data directory could not be built. The incomplete files are removed.
-#[derive(Debug, Error)]
-pub enum Error {
-    #[error(transparent)]
-    DataDir(#[from] DataDirError),
-    #[error(
-        "{} is not empty ({}): choose a directory that does not exist yet, or is empty",
-        directory.display(),
-        listed(names)
-    )]
-    NotEmpty { directory: PathBuf, names: Vec<String> },
-    #[error(transparent)]
-    Checkpoint(#[from] storage::Failure),
-    #[error(transparent)]
-    Store(#[from] Fault),
-    #[error("{}: write the log: {reason}", directory.display())]
-    Log { directory: PathBuf, reason: String },
 }
 
 /// Checks that `data_dir` and `wal_dir` are empty or absent, so that a caller can fail before long work.
@@ -302,6 +284,7 @@ mod tests {
     use urd_wal::disk::read_only::ReadOnlyDisk;
 
     use super::*;
+    use crate::data_dir::DataDirError;
 
     fn target(data_dir: &Path) -> Target {
         let peer_urls = vec!["http://127.0.0.1:2380".to_owned()];

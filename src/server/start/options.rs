@@ -28,13 +28,13 @@ use urd_rpc::slow::SlowLog;
 use urd_store::Store;
 use urd_system::progress::Progress;
 
+use crate::clock::unix_nanoseconds;
 use crate::data_dir::StoredIdentity;
 use crate::error::RunError;
 use crate::hashes::compaction_hashes::CompactionHashes;
 use crate::listeners::placement::Placement;
 use crate::mesh::watching::Watching;
 use crate::shard::Shared;
-use crate::shard::shared::unix_nanoseconds;
 use crate::tasks::observers::Observers;
 
 /// Builds the state that all shards of the member share.

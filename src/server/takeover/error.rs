@@ -6,7 +6,7 @@ use thiserror::Error;
 use urd_formats::etcd::import;
 
 use crate::data_dir::DataDirError;
-use crate::start::new_member;
+use crate::start::new_member::error::Error as BuildError;
 
 const MEGABYTE: u64 = 1_000_000;
 
@@ -38,7 +38,7 @@ pub enum Error {
     #[error("cannot take over the data of etcd, which are unchanged: {0}")]
     Read(Box<import::Error>),
     #[error("cannot take over the data of etcd, which are unchanged: {0}")]
-    Write(Box<new_member::Error>),
+    Write(Box<BuildError>),
 }
 
 impl From<import::Error> for Error {
@@ -50,14 +50,14 @@ impl From<import::Error> for Error {
     }
 }
 
-impl From<new_member::Error> for Error {
-    fn from(error: new_member::Error) -> Self {
+impl From<BuildError> for Error {
+    fn from(error: BuildError) -> Self {
         Self::Write(Box::new(error))
     }
 }
 
 impl From<DataDirError> for Error {
     fn from(error: DataDirError) -> Self {
-        new_member::Error::from(error).into()
+        BuildError::from(error).into()
     }
 }

@@ -41,7 +41,7 @@
 
 pub(super) mod ahead;
 pub mod back;
-mod error;
+pub(super) mod error;
 mod files;
 mod unused;
 
@@ -68,9 +68,9 @@ pub use self::error::Error;
 use self::files::Files;
 use self::unused::RaftEnd;
 use super::admission::disk_file;
+use super::clock::unix_nanoseconds;
 use super::data_dir::{DataDirError, etcd_paths, free_bytes, has_log, log_owner};
 use super::error::RunError;
-use super::shard::shared::unix_nanoseconds;
 use super::start::new_member::NewMember;
 
 /// The text that the log and failed health probes show while etcd's data are converted.

@@ -13,8 +13,8 @@ use urd_member::peer_request::Kind;
 use urd_peer::Transport;
 use urd_runtime as runtime;
 
+use crate::clock::unix_nanoseconds;
 use crate::shard::Shared;
-use crate::shard::shared::unix_nanoseconds;
 
 /// Interval at which the log shard checks whether the web console has asked for the members' status reports.
 const INTERVAL: Duration = Duration::from_millis(250);

@@ -12,8 +12,8 @@ use urd_peer::Transport;
 use urd_runtime as runtime;
 
 use super::member_reports;
+use crate::clock::unix_nanoseconds;
 use crate::shard::Shared;
-use crate::shard::shared::unix_nanoseconds;
 
 /// Starts the task that samples request rates and write latencies for the web console.
 pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
