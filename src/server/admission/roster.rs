@@ -9,12 +9,21 @@ use tokio::sync::Mutex;
 use urd_base::history::DiskId;
 use urd_base::ids::MemberId;
 use urd_member::admission::{Card, DiskRecord, Marks};
+use urd_monitoring::metrics::Metrics;
 use urd_peer::{Records, Stored};
 use urd_runtime as runtime;
 use urd_store::history::Recorded;
 
 use super::disk_file;
-use crate::shard::Shared;
+use crate::mesh::publication::Publication;
+
+/// The parts of a member with an open store that its [`Roster`] uses.
+pub struct OpenMember {
+    /// Has the marks for the member's card.
+    pub publication: Arc<Publication>,
+    /// Lists the peers that the member refuses.
+    pub metrics: Arc<Metrics>,
+}
 
 pub struct Roster {
     own: MemberId,
@@ -25,7 +34,7 @@ pub struct Roster {
     /// Held while the files are written.
     writing: Mutex<()>,
     /// `None` during a repair, when no store is open.
-    shared: Option<Arc<Shared>>,
+    member: Option<OpenMember>,
 }
 
 impl Roster {
@@ -34,11 +43,11 @@ impl Roster {
         own: MemberId,
         state_dir: PathBuf,
         record: DiskRecord,
-        shared: Option<Arc<Shared>>,
+        member: Option<OpenMember>,
     ) -> Rc<Self> {
         let durable = RefCell::new(record.clone());
         let record = RefCell::new(record);
-        Rc::new(Self { own, state_dir, record, durable, writing: Mutex::new(()), shared })
+        Rc::new(Self { own, state_dir, record, durable, writing: Mutex::new(()), member })
     }
 
     pub fn record(&self) -> DiskRecord {
@@ -78,13 +87,13 @@ impl Roster {
 
 impl Records for Roster {
     fn card(&self) -> Card {
-        let marks = self.shared.as_ref().map(|shared| Marks::of(&shared.published.load()));
+        let marks = self.member.as_ref().map(|member| Marks::of(&member.publication.load()));
         self.record.borrow().card(self.own, marks.unwrap_or_default())
     }
 
     fn meet(self: Rc<Self>, peer: MemberId, card: &Card) -> Stored {
-        if let Some(shared) = &self.shared {
-            shared.metrics.conflicts.end(peer);
+        if let Some(member) = &self.member {
+            member.metrics.conflicts.end(peer);
         }
         self.record.borrow_mut().meet(peer, card);
         let is_durable = self.durable.borrow().disks.get(&peer).copied() == self.disk_of(peer);
@@ -92,8 +101,8 @@ impl Records for Roster {
     }
 
     fn conflict(&self, peer: MemberId, explanation: &str) {
-        if let Some(shared) = &self.shared {
-            shared.metrics.conflicts.report(peer, explanation);
+        if let Some(member) = &self.member {
+            member.metrics.conflicts.report(peer, explanation);
         }
     }
 }

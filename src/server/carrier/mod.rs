@@ -85,7 +85,9 @@ impl Carrier {
         }
         let takes_over = ahead.is_some();
         let watch = with_urd::Watch::new(&self.0, &stop);
-        match start::run_with(&self.0.config, &stop, ahead, &|shared| watch.start(shared)) {
+        match start::run_with(&self.0.config, &stop, ahead, &|identity, publication| {
+            watch.start(identity, publication)
+        }) {
             Err(error) if takes_over && self.has_data_of_etcd() => restart(&stop, Some(&error)),
             Err(error) => Err(error.into()),
             Ok(()) => match watch.switch() {

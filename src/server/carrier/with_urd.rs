@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::thread::sleep;
 
+use urd_base::identity::Identity;
 use urd_base::ids::Revision;
 use urd_base::takeover::{Check, Program, Report};
 use urd_config::Config;
@@ -12,7 +13,7 @@ use super::agent::{Advice, Agent, GRACE, Switch};
 use super::checks;
 use super::session::Local;
 use super::setup::Setup;
-use crate::shard::Shared;
+use crate::mesh::publication::Publication;
 use crate::start;
 use crate::takeover::back::{self, Member, Options, Revert};
 
@@ -32,10 +33,11 @@ impl Watch {
         Self { setup: setup.clone(), stop: stop.clone(), switch: Arc::default() }
     }
 
-    pub(super) fn start(&self, shared: &Arc<Shared>) {
+    pub(super) fn start(&self, identity: Identity, publication: &Arc<Publication>) {
         let watch = self.clone();
-        let shared = Arc::clone(shared);
-        if let Err(error) = urd_base::thread::spawn("urd-takeover", move || watch.run(&shared)) {
+        let publication = Arc::clone(publication);
+        let run = move || watch.run(identity, &publication);
+        if let Err(error) = urd_base::thread::spawn("urd-takeover", run) {
             tracing::warn!(%error, "this member will not report to `urdctl takeover`");
         }
     }
@@ -45,13 +47,13 @@ impl Watch {
         self.switch.get().copied()
     }
 
-    fn run(&self, shared: &Shared) {
+    fn run(&self, identity: Identity, publication: &Publication) {
         let config = &self.setup.config;
         let version = self.setup.etcd.version();
         let mut agent = Agent::new(config);
         let mut advice = Advice::Stay;
         while !self.stop.is_set() {
-            let local = self.local(shared, &version, advice == Advice::Prepare);
+            let local = self.local(identity, publication, &version, advice == Advice::Prepare);
             if local.members.is_empty() {
                 sleep(POLL_INTERVAL);
                 continue;
@@ -70,8 +72,14 @@ impl Watch {
         }
     }
 
-    fn local(&self, shared: &Shared, version: &Result<String, String>, is_prepared: bool) -> Local {
-        let published = shared.published.load();
+    fn local(
+        &self,
+        identity: Identity,
+        publication: &Publication,
+        version: &Result<String, String>,
+        is_prepared: bool,
+    ) -> Local {
+        let published = publication.load();
         let view = &published.view;
         let accepts = version.clone().map(|it| format!("the carried etcd {it} accepts them"));
         let mut checks = vec![
@@ -82,7 +90,7 @@ impl Watch {
         checks.extend(checks::last_switch(self.setup.failure.as_deref()));
         let version = env!("CARGO_PKG_VERSION").to_owned();
         Local {
-            identity: shared.identity,
+            identity,
             members: view.members().iter().cloned().collect(),
             report: Report { is_prepared, ..Report::new(Program::Urd, version, checks) },
             spent: Revision(0),

@@ -142,7 +142,8 @@ async fn current_view(shard: &Rc<Shard>) -> View {
     loop {
         let has_joined = {
             let published = shard.published();
-            published.leader.is_some() && is_published(&published, &shard.shared().advertised)
+            published.leader.is_some()
+                && is_published(&published, &shard.shared().startup.advertised)
         };
         if has_joined && linearizable(shard).await.is_ok() {
             return shard.published().view.clone();

@@ -58,7 +58,7 @@ impl Frontend {
                 let frontend = Rc::clone(self);
                 runtime::spawn_local(async move {
                     frontend.serve(accepted.bind_to_executor(), listener).await;
-                    frontend.shard.shared().placement.release(frontend.shard.id);
+                    frontend.shard.shared().shards.placement.release(frontend.shard.id);
                 })
                 .detach();
             }
@@ -66,7 +66,7 @@ impl Frontend {
                 self.accepting.replace(net::accept_all(listeners, &self.shard, &self.connections));
             }
             // The member's end does not wait for probes.
-            ToShard::Drain if self.shard.shared().probe_shard() == Some(self.shard.id) => {
+            ToShard::Drain if self.shard.shared().shards.probe_shard() == Some(self.shard.id) => {
                 self.accepting.take();
                 self.connections.drain();
             }

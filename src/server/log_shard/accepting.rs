@@ -33,9 +33,9 @@ pub struct Accepting {
 impl Accepting {
     /// Passes the listeners for metrics and probes to their shard. The connections of clients wait in the backlog.
     pub fn start(listeners: Listeners, ports: &Rc<[Port]>, shared: &Arc<Shared>) -> Self {
-        if let Some(id) = shared.probe_shard() {
+        if let Some(id) = shared.shards.probe_shard() {
             // The replay of the log has kept this shard's timer from running.
-            shared.progress.record_shard(0, Instant::now());
+            shared.shards.progress.record_shard(0, Instant::now());
             ports[id].post(ToShard::Listeners(listeners.metrics));
         }
         Self {
@@ -64,8 +64,9 @@ fn spawn(listeners: Vec<Listening>, ports: &Rc<[Port]>, shared: &Arc<Shared>) ->
         let ports = Rc::clone(ports);
         let shared = Arc::clone(shared);
         runtime::spawn_local(accept(bound.listen(), options.scope, move |accepted| {
-            let port =
-                ports.get(shared.placement.place()).expect("invariant: every shard has a port");
+            let port = ports
+                .get(shared.shards.placement.place())
+                .expect("invariant: every shard has a port");
             port.post(ToShard::Connection(accepted, options.clone()));
         }))
     });

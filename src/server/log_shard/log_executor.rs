@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -31,7 +30,7 @@ use super::snapshots::Receiver;
 use super::world::{self, ServerWorld};
 use crate::admission::disk_file;
 use crate::admission::rejoins::Rejoins;
-use crate::admission::roster::Roster;
+use crate::admission::roster::{OpenMember, Roster};
 use crate::error::RunError;
 use crate::hashes::comparer::Comparer;
 use crate::hashes::hasher::Hasher;
@@ -40,7 +39,7 @@ use crate::listeners::frontend::Frontend;
 use crate::listeners::listen::Listeners;
 use crate::listeners::peer_port;
 use crate::log_shard;
-use crate::mesh::port::Port;
+use crate::mesh::port::{Port, post_to_all};
 use crate::mesh::uplink::Uplink;
 use crate::mesh::{LogEnd, Outbox, ToShard};
 use crate::repair::scrubber::Scrubber;
@@ -82,11 +81,12 @@ impl LogExecutor {
         // Sending fails only if the main thread has given up the start, so the error is ignored.
         let report = |report| drop(reports.send(report));
         let shared = Arc::clone(&self.shared);
-        lower_blocking_work(shared.cpus.clone()).await;
-        let inbox = Rc::new(Inbox::new(Prefetcher::new(&shared.cpus)));
+        lower_blocking_work(shared.shards.cpus.clone()).await;
+        let inbox = Rc::new(Inbox::new(Prefetcher::new(&shared.shards.cpus)));
         let local = Shard::new(0, Arc::clone(&shared), Uplink::Local(Rc::clone(&inbox)));
         self.start_proposing(&local);
-        let frontend = Frontend::start(Rc::clone(&local), options::net(&self.config, &shared));
+        let frontend =
+            Frontend::start(Rc::clone(&local), options::net(&self.config, &shared.memory));
         let ports = connect_shards(&frontend, &inbox, log_ends);
 
         let Data { mut driver, disk } = self.open_data(archive).await?;
@@ -97,8 +97,8 @@ impl LogExecutor {
         report(Report::Opened);
 
         let end = driver.writer().log().durable_end();
-        let recorder = EndRecorder::start(&self.config.state_dir(), end, &shared.cpus);
-        let hasher = Rc::new(Hasher::new(&shared.cpus));
+        let recorder = EndRecorder::start(&self.config.state_dir(), end, &shared.shards.cpus);
+        let hasher = Rc::new(Hasher::new(&shared.shards.cpus));
         let service = self.peer_service(&inbox, &local, &disk, &hasher, &roster);
         let (transport, peer_ports) = self.connect_peers(service, &frontend, &driver);
         let comparer = self.comparer(&transport, hasher);
@@ -112,7 +112,7 @@ impl LogExecutor {
         }
 
         let world = self.world(inbox, &ports, transport, &driver, &disk, roster);
-        let defragmentations = Arc::clone(&shared.defragment);
+        let defragmentations = Arc::clone(&shared.defragmentations);
         let member = Member::new(world, self.member_settings(), driver, disk, defragmentations)?;
         let tick = self.config.heartbeat_interval;
         let stop = &self.stop;
@@ -120,7 +120,7 @@ impl LogExecutor {
         // As in etcd, serve metrics and health probes at once. Clients are accepted only when a leader is known.
         let accepting = Accepting::start(self.listeners, &ports, &shared);
         let on_ready = || {
-            shared.is_serving.store(true, Ordering::Relaxed);
+            shared.startup.complete();
             accepting.admit_clients();
             report(Report::Ready);
         };
@@ -128,16 +128,12 @@ impl LogExecutor {
             tracing::info!("stopping: no new connections, answering calls in flight");
             report(Report::Stopping);
             accepting.end();
-            for port in ports.iter() {
-                port.post(ToShard::Drain);
-            }
+            post_to_all(&ports, || ToShard::Drain);
         };
         let passes = log_shard::run(member, tick, stop, recorder, &is_checked, on_ready, on_stop);
         let ended = or(async { Ok(passes.await?) }, check).await;
         drop(accepting);
-        for port in ports.iter() {
-            port.post(ToShard::End);
-        }
+        post_to_all(&ports, || ToShard::End);
         peer_port::finish(peer_ports).await;
         ended
     }
@@ -168,11 +164,11 @@ impl LogExecutor {
         let config = &self.config;
         let alone = if config.force_new_cluster {
             let peer_ur_ls = url::texts(&config.initial_advertise_peer_urls);
-            Some(ProtoMember { peer_ur_ls, ..self.shared.advertised.clone() })
+            Some(ProtoMember { peer_ur_ls, ..self.shared.startup.advertised.clone() })
         } else {
             None
         };
-        let cpus = &self.shared.cpus;
+        let cpus = &self.shared.shards.cpus;
         let mut data = Data::open(config, &self.raft, &self.claim, archive, alone, cpus).await?;
         data.driver.log().let_writes_wait_for_space();
         Ok(data)
@@ -188,14 +184,18 @@ impl LogExecutor {
         if let Some(history) = driver.members().history() {
             tracing::info!(origin = %history.origin, timeline = %history.timeline, disk = %record.disk, "opened the data");
         }
-        Ok(Roster::new(own, state_dir, record, Some(Arc::clone(&self.shared))))
+        let member = OpenMember {
+            publication: Arc::clone(&self.shared.publication),
+            metrics: Arc::clone(&self.shared.metrics),
+        };
+        Ok(Roster::new(own, state_dir, record, Some(member)))
     }
 
     /// Starts the tasks that propose without a client: compactions, and this member's name and URLs.
     fn start_proposing(&self, local: &Rc<Shard>) {
         let compacting = auto_compaction::run(Rc::clone(local), self.config.auto_compaction);
         runtime::spawn_local(compacting).detach();
-        let own = self.shared.advertised.clone();
+        let own = self.shared.startup.advertised.clone();
         let publishing = publish::run(Rc::clone(local), own);
         runtime::spawn_local(publishing).detach();
     }
@@ -229,7 +229,7 @@ impl LogExecutor {
             stop: self.stop.clone(),
             inbox: Rc::clone(inbox),
             shared: Arc::clone(&self.shared),
-            snapshots: Receiver::new(disk.clone(), Arc::clone(&self.shared)),
+            snapshots: Receiver::new(disk.clone(), Arc::clone(&self.shared.metrics)),
             hasher: Rc::clone(hasher),
         }
     }
@@ -280,7 +280,7 @@ impl LogExecutor {
             config: self.config.clone(),
             identity: self.claim.identity.clone(),
             stop: self.stop.clone(),
-            pool: runtime::Pool::in_background("urd-scrub", 1, self.shared.cpus.clone()),
+            pool: runtime::Pool::in_background("urd-scrub", 1, self.shared.shards.cpus.clone()),
         };
         runtime::spawn_local(scrubber.run()).detach();
     }
@@ -295,7 +295,7 @@ impl LogExecutor {
         let heap_bytes = limits::checkpoint_heap_bytes(self.shared.memory.limit());
         Settings {
             member: self.shared.identity.member,
-            shards: self.shared.cpus.len(),
+            shards: self.shared.shards.cpus.len(),
             understands: UNDERSTOOD.highest,
             request_timeout: self.shared.limits.request_timeout(),
             election_timeout: config.election_timeout,

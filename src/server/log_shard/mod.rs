@@ -77,7 +77,7 @@ impl Heartbeat {
         shared.metrics.disk.transfers.store(driver.disks().transfers(), Ordering::Relaxed);
         let waited = self.interval * driver.disks().write_ticks();
         let begun = if waited.is_zero() { None } else { now.checked_sub(waited) };
-        shared.progress.record_write(begun);
+        shared.shards.progress.record_write(begun);
         if now.duration_since(self.counted) >= limits::PEER_COUNT_INTERVAL {
             self.counted = now;
             let members = driver.published().members().iter();
@@ -168,6 +168,6 @@ pub async fn run(
 fn is_ready(member: &Member<ServerWorld>) -> bool {
     let shared = &member.world().shared;
     member.can_serve()
-        && is_published(&shared.published.load(), &shared.advertised)
+        && is_published(&shared.publication.load(), &shared.startup.advertised)
         && !root_password::is_due(shared)
 }

@@ -85,7 +85,7 @@ impl Handler for PeerService {
     /// Whether to refuse connections of `member` because it was removed. Always false on a learner: a refusal stops `member`, and
     /// voters that do not know of the removal yet may still need its vote.
     fn was_removed(&self, member: MemberId) -> bool {
-        let published = self.shared.published.load();
+        let published = self.shared.publication.load();
         let is_learner = published.view.members().is_learner(self.shared.identity.member);
         published.view.is_removed(member) && !is_learner
     }
@@ -96,7 +96,7 @@ impl PeerService {
         if !member_list::is_request(body) {
             return refuse("a request of another version");
         }
-        let published = self.shared.published.load();
+        let published = self.shared.publication.load();
         if published.view.members().is_empty() {
             return refuse("this member has not joined the cluster yet");
         }
@@ -107,7 +107,7 @@ impl PeerService {
 
     /// Tells a newcomer what this member knows of its cluster.
     fn describe(&self) -> ResponseFuture {
-        let published = self.shared.published.load();
+        let published = self.shared.publication.load();
         let running = Running::new(self.shared.identity, &self.roster.record(), &published);
         let response = wire::encode_response(&Response::Running(running));
         Box::pin(async move { Ok(response) })
@@ -134,7 +134,8 @@ impl PeerService {
         let Some(revision) = body.first_chunk::<8>().map(|bytes| i64::from_le_bytes(*bytes)) else {
             return refuse("malformed request for a hash");
         };
-        let hash = self.hasher.hash(self.shared.published.load().view.clone(), Revision(revision));
+        let hash =
+            self.hasher.hash(self.shared.publication.load().view.clone(), Revision(revision));
         Box::pin(async move { Ok(hash.await.map_err(|rejected| rejected.to_string())?.encode()) })
     }
 }

@@ -24,6 +24,7 @@ use urd_base::random;
 use urd_base::version::Feature;
 use urd_member::raft::message::snapshot_message;
 use urd_member::{Event, PeerEvent, snapshots};
+use urd_monitoring::metrics::Metrics;
 use urd_peer::{SnapshotReader, Transport};
 use urd_runtime as runtime;
 use urd_store::View;
@@ -31,7 +32,6 @@ use urd_store::storage::Stream;
 use urd_wal::disk::ReadDisk;
 
 use super::inbox::Inbox;
-use crate::shard::Shared;
 
 /// Longest pause after writing a part of a received snapshot. The pauses leave the disk to clients' writes.
 const RECEIVER_PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -51,7 +51,7 @@ pub struct Receiver {
     disk: runtime::Disk,
     /// Held while a snapshot is received, so that the next snapshot waits until this one's files are installed or removed.
     turn: Mutex<()>,
-    shared: Arc<Shared>,
+    metrics: Arc<Metrics>,
 }
 
 /// Chooses the pauses between the chunks of a snapshot, which leave disk and network to clients' writes.
@@ -75,8 +75,8 @@ impl Pace {
 
 impl Receiver {
     /// A receiver that writes snapshots to `disk`, the directory of the checkpoint.
-    pub fn new(disk: runtime::Disk, shared: Arc<Shared>) -> Rc<Self> {
-        Rc::new(Self { disk, turn: Mutex::new(()), shared })
+    pub fn new(disk: runtime::Disk, metrics: Arc<Metrics>) -> Rc<Self> {
+        Rc::new(Self { disk, turn: Mutex::new(()), metrics })
     }
 
     /// Starts a task that receives and installs a snapshot, and reports the outcome to its sender.
@@ -128,7 +128,7 @@ impl Receiver {
             begun.set(Instant::now());
         };
         let arrived = snapshots::receive(self.disk.clone(), message, next, pause).await?;
-        self.shared.metrics.snapshot_saved(start.elapsed(), writing.get() + begun.get().elapsed());
+        self.metrics.snapshot_saved(start.elapsed(), writing.get() + begun.get().elapsed());
         let (sender, outcome) = oneshot::channel();
         inbox.snapshot_outcome.replace(Some(sender));
         inbox.push(Event::SnapshotArrived(Box::new(arrived)));

@@ -36,7 +36,7 @@ use crate::admission::roster::Roster;
 use crate::clock::unix_nanoseconds;
 use crate::data_dir::refuse_first_release;
 use crate::mesh::ToShard;
-use crate::mesh::port::Port;
+use crate::mesh::port::{Port, post_to_all};
 use crate::shard::Shared;
 use crate::shard::tokens;
 use crate::start::member_list;
@@ -170,22 +170,14 @@ impl World for ServerWorld {
             );
         }
         let bytes = published.sizes.bytes_in_use;
-        shared.compaction_hashes.hash_if_compacted(view, bytes, &shared.cpus);
-        shared.bytes_in_use.store(bytes, Relaxed);
-        shared.refuses_growth.store(published.refuses_growth, Relaxed);
-        shared
-            .reads_aside
-            .store(published.is_disk_stalled || self.inbox.prefetcher.is_on(), Relaxed);
+        shared.compaction_hashes.hash_if_compacted(view, bytes, &shared.shards.cpus);
         let is_migrating = view.mirror().is_some() || shared.migration.is_on();
-        shared.published.store(Arc::new(published));
-        shared.is_auth_enabled.store(now.auth.0, Relaxed);
+        shared.publication.store(published, self.inbox.prefetcher.is_on());
         if is_migrating {
-            shared.migration.update_progress(&shared.published.load().view);
+            shared.migration.update_progress(&shared.publication.load().view);
         }
         if now.sheds_clients != last.sheds_clients {
-            for port in self.ports.iter() {
-                port.post(ToShard::Shed(now.sheds_clients));
-            }
+            post_to_all(&self.ports, || ToShard::Shed(now.sheds_clients));
         }
         // Watchers are woken for a change of users or roles as well, since their user may have lost a permission.
         let has_news = (now.revision, now.auth) != (last.revision, last.auth);
@@ -196,18 +188,16 @@ impl World for ServerWorld {
     }
 
     fn update_tokens(&self, changes: Vec<Change>) {
-        let published = self.shared.published.load();
+        let published = self.shared.publication.load();
         let (tokens, has_ended) = tokens::after(changes, published.view.auth(), Instant::now());
         if tokens.is_empty() && !has_ended {
             return;
         }
-        for port in self.ports.iter() {
-            port.post(ToShard::Tokens { tokens: Arc::clone(&tokens), has_ended });
-        }
+        post_to_all(&self.ports, || ToShard::Tokens { tokens: Arc::clone(&tokens), has_ended });
     }
 
     fn has_watchers_before(&self, revision: Revision) -> bool {
-        !self.shared.watching.iter().all(|watching| watching.is_past(revision))
+        !self.shared.shards.watching.iter().all(|watching| watching.is_past(revision))
     }
 
     fn send(&self, messages: Vec<Message>) {
@@ -277,7 +267,7 @@ impl World for ServerWorld {
     }
 
     fn measure(&self, measurement: Measurement<'_>) {
-        let slow = self.shared.slow.apply;
+        let slow = self.shared.monitors.slow.apply;
         if let Measurement::Applied { applied, took } = measurement
             && took > slow
         {
@@ -290,7 +280,7 @@ impl World for ServerWorld {
 impl ServerWorld {
     /// Notifies each shard with affected v3 or v2 watchers that a new view is published, unless its last notice is still pending.
     fn notify_watchers(&self, has_news: bool, has_v2_news: bool) {
-        for (watching, port) in self.shared.watching.iter().zip(self.ports.iter()) {
+        for (watching, port) in self.shared.shards.watching.iter().zip(self.ports.iter()) {
             let is_wanted = (has_news && watching.has_watchers.load(SeqCst))
                 || (has_v2_news && watching.has_v2_watchers.load(SeqCst));
             if is_wanted && !watching.is_notified.swap(true, SeqCst) {
@@ -310,7 +300,7 @@ impl ServerWorld {
             let first = batch.as_ref().and_then(|batch| batch.commands().first());
             first.map_or_else(Details::default, |it| Details::of_command(it, None)).among(requests)
         };
-        self.shared.slow.warn_of_apply(took, "", details);
+        self.shared.monitors.slow.warn_of_apply(took, "", details);
     }
 }
 

@@ -5,6 +5,7 @@
 //! member responds to each once.
 
 pub(super) mod port;
+pub(super) mod publication;
 pub(super) mod uplink;
 pub(super) mod watching;
 

@@ -20,3 +20,10 @@ impl Port {
         }
     }
 }
+
+/// Posts a message to each shard, in the order of their numbers.
+pub fn post_to_all(ports: &[Port], message: impl Fn() -> ToShard) {
+    for port in ports {
+        port.post(message());
+    }
+}

@@ -4,12 +4,14 @@
 //! hands them to the log shard. The responses to a batch arrive together, too, and are written before any connection
 //! flushes.
 
+pub(super) mod access;
 mod answers;
 mod leader;
 mod lease_requests;
 mod node;
-pub(super) mod shared;
+mod shared;
 mod slices;
+pub(super) mod table;
 mod threads;
 pub(super) mod tokens;
 mod waiter;
@@ -23,7 +25,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use slab::Slab;
 use tokio::sync::{oneshot, watch};
-use urd_api::auth::Authenticator;
 use urd_api::node::{State, Tasks};
 use urd_api::read::Read;
 use urd_api::state::ShardState;
@@ -93,7 +94,7 @@ impl Shard {
     /// Creates a shard. Call [`Shard::start`] to start its tasks.
     pub fn new(id: usize, shared: Arc<Shared>, uplink: Uplink) -> Rc<Self> {
         // Give each shard another seed, so that the shards choose different lease ids.
-        let seed = SplitMix64::new(shared.start.wrapping_add(id as u64)).draw();
+        let seed = SplitMix64::new(shared.startup.seed.wrapping_add(id as u64)).draw();
         Rc::new(Self {
             id,
             state: state(id, &shared),
@@ -107,7 +108,7 @@ impl Shard {
             answers: Answers::default(),
             leader: LeaderWatch::default(),
             ranges: Cell::new(0),
-            threads: Threads::new(&shared.cpus),
+            threads: Threads::new(&shared.shards.cpus),
             draining: watch::Sender::new(false),
             shared,
         })
@@ -154,9 +155,9 @@ impl Shard {
             loop {
                 runtime::tick(TIMEOUT_INTERVAL).await;
                 let now = Instant::now();
-                shard.shared.progress.record_shard(shard.id, now);
+                shard.shared.shards.progress.record_shard(shard.id, now);
                 shard.end_overdue(now);
-                let leader = shard.shared.published.load().leader;
+                let leader = shard.shared.publication.load().leader;
                 // As in etcd, the leader counts as lost after three election timeouts without one.
                 let patience = 3 * shard.shared.limits.election_timeout;
                 shard.leader.record(leader, now, patience);
@@ -218,9 +219,8 @@ impl Shard {
         match response {
             Response::Applied { key, outcomes, view, stages, slow } => {
                 let requests = outcomes.len();
-                let observers = self.shared.observers.as_ref();
-                let is_traced = observers.is_some_and(|observers| observers.tracer.is_some());
-                let published = self.shared.published.load();
+                let is_traced = self.shared.monitors.has_tracer();
+                let published = self.shared.publication.load();
                 let waiters = self.settle(key).into_iter().zip(outcomes).enumerate();
                 for (place, (waiter, outcome)) in waiters {
                     if let Some(mut waiter) = waiter {
@@ -283,7 +283,7 @@ impl Shard {
     }
 
     fn watching(&self) -> &Watching {
-        self.shared.watching.get(self.id).expect("invariant: every shard has a place there")
+        self.shared.shards.watching.get(self.id).expect("invariant: every shard has a place there")
     }
 
     /// Fails the requests that have timed out. A write that has timed out may still be applied.
@@ -291,7 +291,7 @@ impl Shard {
         let limits = &self.shared.limits;
         let is_overdue = |timeout| move |at: Instant| now.duration_since(at) > timeout;
         // The clients of a member that cannot keep up should try another one soon. Renewals of leases need no disk here.
-        let timeout = match self.shared.published.load().sheds_clients {
+        let timeout = match self.shared.publication.load().sheds_clients {
             true => limits.election_timeout / 2,
             false => limits.request_timeout(),
         };
@@ -314,17 +314,17 @@ fn state(shard: usize, shared: &Shared) -> ShardState {
         scrubs: Arc::clone(&shared.metrics.scrubs),
         identity: shared.identity,
         limits: shared.limits,
-        started: shared.started,
-        origins: shared.origins.clone(),
+        started: shared.startup.time,
+        origins: shared.access.origins.clone(),
         migration: Arc::clone(&shared.migration),
-        authenticator: Authenticator::new(Arc::clone(&shared.tokens), shared.bcrypt_cost),
-        sampler: shared.busiest.as_ref().map(|busiest| busiest.sampler(shard)),
-        slow_calls: Rc::new(SlowCalls::new(Arc::clone(&shared.slow))),
+        authenticator: shared.access.authenticator(),
+        sampler: shared.console.busiest.as_ref().map(|busiest| busiest.sampler(shard)),
+        slow_calls: Rc::new(SlowCalls::new(Arc::clone(&shared.monitors.slow))),
         large_responses: Cell::new(0),
         watchers: RefCell::new(hub),
         v2_watchers: RefCell::default(),
         v2_logins: v2::logins::Logins::with_cost(urd_config::auth::BCRYPT_COST_DEFAULT),
-        v2_tally: Arc::clone(&shared.v2_tally),
+        v2_tally: Arc::clone(&shared.monitors.v2_tally),
         turns: Turns::new(Arc::clone(&shared.memory)),
     }
 }
@@ -343,7 +343,7 @@ fn api_stages(stages: &member::stages::Stages) -> Stages {
 impl Service for Shard {
     fn call(self: &Rc<Self>, call: Call) {
         let Some(call) = v3::cost::admit(&**self, call) else { return };
-        let call = match &self.shared.observers {
+        let call = match &self.shared.monitors.observers {
             Some(observers) => observers.observe(call),
             None => call,
         };
@@ -356,7 +356,7 @@ impl Service for Shard {
         client: &Rc<urd_rpc::Client>,
         mut request: ::http::Request<Bytes>,
     ) -> ::http::Response<Body> {
-        let audit = self.shared.observers.as_ref().and_then(|observers| observers.audit.as_ref());
+        let audit = self.shared.monitors.audit_log();
         let entry = audit.and_then(|audit| audit::requests::begin(audit, client, &mut request));
         let response = http::serve(self, scope, client, request).await;
         if let Some(entry) = entry {
@@ -366,7 +366,7 @@ impl Service for Shard {
     }
 
     fn allowed_hosts(&self) -> &[String] {
-        &self.shared.allowed_hosts
+        &self.shared.access.allowed_hosts
     }
 
     fn gateway(&self) -> Option<gateway::Settings<'_>> {
@@ -374,7 +374,7 @@ impl Service for Shard {
             return None;
         }
         Some(gateway::Settings {
-            origins: &self.shared.origins,
+            origins: &self.shared.access.origins,
             is_auth_enabled: self.is_auth_enabled(),
         })
     }

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -34,11 +34,11 @@ use crate::clock::unix_nanoseconds;
 
 impl State for Shard {
     fn is_starting(&self) -> bool {
-        !self.shared.is_serving.load(std::sync::atomic::Ordering::Relaxed)
+        !self.shared.startup.is_complete()
     }
 
     fn longest_stop(&self) -> Duration {
-        self.shared.progress.longest_stop(Instant::now())
+        self.shared.shards.progress.longest_stop(Instant::now())
     }
 
     fn state(&self) -> &ShardState {
@@ -46,27 +46,27 @@ impl State for Shard {
     }
 
     fn published(&self) -> Arc<Published> {
-        self.shared.published.load_full()
+        self.shared.publication.load_full()
     }
 
     fn is_learner(&self) -> bool {
-        self.shared.published.load().view.members().is_learner(self.shared.identity.member)
+        self.shared.publication.load().view.members().is_learner(self.shared.identity.member)
     }
 
     fn is_auth_enabled(&self) -> bool {
-        self.shared.is_auth_enabled.load(Relaxed)
+        self.shared.publication.is_auth_enabled()
     }
 
     fn is_leaderless(&self) -> bool {
-        self.shared.published.load().leader.is_none()
+        self.shared.publication.load().leader.is_none()
     }
 
     fn bytes_in_use(&self) -> u64 {
-        self.shared.bytes_in_use.load(Relaxed)
+        self.shared.publication.bytes_in_use()
     }
 
     fn refuses_growth(&self) -> bool {
-        self.shared.refuses_growth.load(Relaxed)
+        self.shared.publication.refuses_growth()
     }
 }
 
@@ -84,7 +84,7 @@ impl Tasks for Shard {
     }
 
     fn reads_aside(&self) -> bool {
-        self.shared.reads_aside.load(Relaxed)
+        self.shared.publication.reads_aside()
     }
 
     fn aside<T: Send + 'static>(
@@ -204,7 +204,7 @@ impl Leader for Shard {
     }
 
     fn leader_since(&self) -> Option<(MemberId, i64)> {
-        self.leader.since(self.shared.published.load().leader)
+        self.leader.since(self.shared.publication.load().leader)
     }
 }
 
@@ -232,13 +232,13 @@ impl Watching for Shard {
 
 impl Upkeep for Shard {
     fn defragment(&self) -> u64 {
-        let number = self.shared.defragment.ask();
+        let number = self.shared.defragmentations.ask();
         self.request(ShardRequest::Defragment);
         number
     }
 
     fn defragmentation_status(&self, number: u64) -> DefragmentationStatus {
-        self.shared.defragment.status(number)
+        self.shared.defragmentations.status(number)
     }
 
     fn compaction_hash(&self, revision: i64) -> Option<HashKv> {
@@ -274,17 +274,17 @@ impl Upkeep for Shard {
     }
 
     fn member_reports(&self) -> Arc<Vec<Reported>> {
-        self.shared.member_reports.get()
+        self.shared.console.member_reports.get()
     }
 
     fn samples(&self, after: i64) -> Vec<Sample> {
-        self.shared.samples.after(after)
+        self.shared.console.samples.after(after)
     }
 
     fn metrics(&self) -> String {
         self.count();
-        let Shared { metrics, identity, limits, published, memory, v2_tally, .. } = &*self.shared;
-        metrics.text(identity, limits, &published.load(), memory, v2_tally)
+        let Shared { metrics, identity, limits, publication, memory, monitors, .. } = &*self.shared;
+        metrics.text(identity, limits, &publication.load(), memory, &monitors.v2_tally)
     }
 
     fn set_log_level(&self, level: &str) -> Result<(), String> {

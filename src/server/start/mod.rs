@@ -12,6 +12,7 @@ pub(super) mod open_data;
 pub(super) mod options;
 pub(super) mod resolver;
 pub(super) mod restoring;
+pub(super) mod startup;
 pub(super) mod supervisor;
 mod survivor;
 
@@ -20,6 +21,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
 use urd_api::http::health::STARTING;
+use urd_base::identity::Identity;
 use urd_base::limits;
 use urd_config::Config;
 use urd_member::End;
@@ -42,12 +44,14 @@ use super::listeners::certificates::Certificates;
 use super::listeners::frontend::Frontend;
 use super::listeners::listen::{self, Listeners};
 use super::log_shard::log_executor::LogExecutor;
+use super::mesh::publication::Publication;
 use super::mesh::uplink::Uplink;
 use super::mesh::{self, Outbox, ShardEnd, ToShard};
 use super::repair::{restart, session};
 use super::shard::{Shard, Shared};
 use super::takeover::ahead::Ahead;
 use super::takeover::{self, TakeOver};
+use super::tasks::observers::Observers;
 use super::tasks::{archiving, migration};
 
 /// Runs a member until SIGTERM or SIGINT, or until it is removed from its cluster.
@@ -56,7 +60,7 @@ pub fn run(config: &Config) -> Result<(), RunError> {
         tracing::warn!("--takeover-after has no effect: this member carries no etcd");
     }
     let stop = Stop::on_signals().map_err(SystemError::Signals)?;
-    run_with(config, &stop, None, &|_| {})
+    run_with(config, &stop, None, &|_, _| {})
 }
 
 /// Runs a member, which may have converted the keys of its etcd `ahead`. Calls `on_start` before the executors start.
@@ -64,7 +68,7 @@ pub(super) fn run_with(
     config: &Config,
     stop: &Stop,
     ahead: Option<Ahead>,
-    on_start: &dyn Fn(&Arc<Shared>),
+    on_start: &dyn Fn(Identity, &Arc<Publication>),
 ) -> Result<(), RunError> {
     runtime::keep_free_memory();
     let manager = ServiceManager::of_environment();
@@ -114,7 +118,7 @@ fn start(
     stop: &Stop,
     manager: &ServiceManager,
     ahead: Option<Ahead>,
-    on_start: &dyn Fn(&Arc<Shared>),
+    on_start: &dyn Fn(Identity, &Arc<Publication>),
 ) -> Result<End, RunError> {
     // Step 1: check the system's limits, and choose the CPUs, and io_uring or epoll.
     let cpus = prepare_system(config)?;
@@ -167,7 +171,7 @@ fn start(
     create_member(config, &mut data_dir, &claim)?;
 
     let shared = Arc::new(options::shared(config, &claim.identity, &cpus, etcd)?);
-    on_start(&shared);
+    on_start(shared.identity, &shared.publication);
     let log = LogExecutor {
         config: config.clone(),
         raft: options::raft(config, shared.identity.member)?,
@@ -288,34 +292,33 @@ pub(super) fn lock(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
 }
 
 /// Flushes the audit log and the tracer when it is dropped.
-struct Flushing(Arc<Shared>);
+struct Flushing<'a>(&'a Observers);
 
-impl Drop for Flushing {
+impl Drop for Flushing<'_> {
     fn drop(&mut self) {
-        if let Some(observers) = &self.0.observers {
-            observers.flush();
-        }
+        self.0.flush();
     }
 }
 
 /// Starts the executors, and waits until they have ended.
 fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<End, RunError> {
     let shared = Arc::clone(&log.shared);
+    let cpus = &shared.shards.cpus;
     let stop = log.stop.clone();
-    let _flushing = Flushing(Arc::clone(&shared));
+    let _flushing = shared.monitors.observers.as_ref().map(Flushing);
     let mut log_ends = Vec::new();
     let mut threads = Vec::new();
     shared.memory.set_limit(memory_limit::of(log.config.memory_limit));
-    for id in (1..shared.cpus.len()).chain(shared.probe_shard()) {
+    for id in 1..shared.shards.count() {
         let (log_end, shard_end) = mesh::link();
         log_ends.push(log_end);
-        let options = options::net(&log.config, &shared);
+        let options = options::net(&log.config, &shared.memory);
         let own = Arc::clone(&shared);
         let body = move || run_shard(id, own, options, shard_end);
-        threads.push(spawn_shard("urd-shard", id, &shared, body)?);
+        threads.push(spawn_shard("urd-shard", id, cpus, body)?);
     }
 
-    let watched = survivor::watch(&log.config, &shared, &stop);
+    let watched = survivor::watch(&log.config, &shared.publication, &stop);
     watched.map_err(|error| SystemError::Executor { what: error.to_string() })?;
     let (archiver, archive) = archiving::start(&log.config, &shared, &stop)?.unzip();
     let (reports, reported) = mpsc::channel();
@@ -324,9 +327,10 @@ fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<End, RunE
         // Sending fails only if the main thread has given up the start, so the error is ignored.
         reports.send(Report::Ended(ended)).ok();
     };
-    threads.push(spawn_shard("urd-log", 0, &shared, body)?);
+    threads.push(spawn_shard("urd-log", 0, cpus, body)?);
 
-    let ended = supervisor::run(&reported, manager, &shared, &stop)?;
+    let advertised = &shared.startup.advertised;
+    let ended = supervisor::run(&reported, manager, advertised, &shared.shards.progress, &stop)?;
     for thread in threads {
         join(thread)?;
     }
@@ -340,10 +344,10 @@ fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<End, RunE
 fn spawn_shard<T: Future<Output = ()> + 'static>(
     name: &str,
     id: usize,
-    shared: &Arc<Shared>,
+    cpus: &[usize],
     body: impl FnOnce() -> T + Send + 'static,
 ) -> Result<JoinHandle<()>, SystemError> {
-    let cpu = *shared.cpus.get(id).or(shared.cpus.last()).ok_or_else(cpus::none)?;
+    let cpu = *cpus.get(id).or(cpus.last()).ok_or_else(cpus::none)?;
     spawn(name, cpu, body)
 }
 

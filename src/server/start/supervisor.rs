@@ -5,14 +5,16 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use urd_base::ids::MemberId;
 use urd_member::End;
+use urd_proto::etcdserverpb::Member;
 use urd_system::SystemError;
+use urd_system::progress::Progress;
 use urd_system::service_manager::ServiceManager;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 
 use crate::error::RunError;
 use crate::repair::restart;
-use crate::shard::Shared;
 
 /// How long the main thread waits at a time for a report of the log shard, once the member is ready and has no watchdog to ping.
 const REST: Duration = Duration::from_secs(3600);
@@ -35,10 +37,11 @@ pub enum Report {
 pub fn run(
     reports: &Receiver<Report>,
     manager: &ServiceManager,
-    shared: &Shared,
+    advertised: &Member,
+    progress: &Progress,
     stop: &Stop,
 ) -> Result<End, RunError> {
-    let member = shared.identity.member;
+    let member = MemberId(advertised.id);
     let mut is_open = false;
     let mut is_ready = false;
     loop {
@@ -56,7 +59,7 @@ pub fn run(
             Ok(Report::Ready) => {
                 is_ready = true;
                 restart::HAS_SERVED.store(true, SeqCst);
-                let clients = &shared.advertised.client_ur_ls;
+                let clients = &advertised.client_ur_ls;
                 tracing::info!(%member, ?clients, "ready to serve client requests");
                 manager.ready(&format!("serving clients at {}", clients.join(",")));
             }
@@ -87,7 +90,7 @@ pub fn run(
             manager.starting("reading the checkpoint and the log");
         }
         if let Some(period) = watchdog
-            && shared.progress.is_steady(Instant::now(), period / 2)
+            && progress.is_steady(Instant::now(), period / 2)
         {
             manager.ping_watchdog();
         }

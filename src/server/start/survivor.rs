@@ -14,7 +14,7 @@ use urd_config::Config;
 use urd_system::stop::Stop;
 
 use crate::data_dir;
-use crate::shard::Shared;
+use crate::mesh::publication::Publication;
 
 /// The file in the state directory that records that the name is spent.
 const SPENT: &str = "survived";
@@ -49,13 +49,17 @@ pub(super) fn spend(config: &Config) {
 }
 
 /// Starts a thread that reads the file, and stops the member when it is due to force a new cluster.
-pub(super) fn watch(config: &Config, shared: &Arc<Shared>, stop: &Stop) -> io::Result<()> {
+pub(super) fn watch(
+    config: &Config,
+    publication: &Arc<Publication>,
+    stop: &Stop,
+) -> io::Result<()> {
     let Some(file) = &config.unattended.survivor_file else { return Ok(()) };
     if is_named(config).is_none() {
         tracing::warn!(?file, "cannot read --survivor-file");
     }
     let config = config.clone();
-    let shared = Arc::clone(shared);
+    let publication = Arc::clone(publication);
     let stop = stop.clone();
     let watch = move || {
         let mut looks = 0;
@@ -68,7 +72,7 @@ pub(super) fn watch(config: &Config, shared: &Arc<Shared>, stop: &Stop) -> io::R
                 fs::remove_file(config.state_dir().join(SPENT)).ok();
             }
             looks = if is_due(&config) { looks + 1 } else { 0 };
-            if looks > 0 && shared.published.load().leader.is_some() {
+            if looks > 0 && publication.load().leader.is_some() {
                 spend(&config);
                 looks = 0;
                 is_forcing = false;

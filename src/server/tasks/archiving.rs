@@ -29,13 +29,13 @@ const UPLOADED: &str = "uploaded";
 /// Another process uses the archive's directory. After other errors of the directory, the archiver retries.
 pub fn start(
     config: &Config,
-    shared: &Arc<Shared>,
+    shared: &Shared,
     stop: &Stop,
 ) -> Result<Option<(Archiver, Queue)>, RunError> {
     let Some(archive) = config.archive.clone() else { return Ok(None) };
     let Archive { place, interval, retention } = archive;
     tracing::info!(%place, "archiving for point-in-time restores");
-    let cpus = shared.cpus.clone();
+    let cpus = shared.shards.cpus.clone();
     let begin = move || {
         if let Err(error) = runtime::make_background(&cpus) {
             tracing::info!(%error, "the archive is written at the shards' own priority");
@@ -57,9 +57,9 @@ pub fn start(
     let election_timeout = config.election_timeout;
     let progress = config.state_dir().join(UPLOADED);
     let options = Options { owner, interval, retention, election_timeout, progress };
-    let shared = Arc::clone(shared);
+    let publication = Arc::clone(&shared.publication);
     let started = Archiver::start(destination, options, status, begin, move || {
-        let published = shared.published.load();
+        let published = publication.load();
         let role = match published.leader {
             _ if published.view.term() != published.term => Role::Unsettled,
             Some(leader) if leader == member => Role::Leader,

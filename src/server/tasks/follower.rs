@@ -39,11 +39,11 @@ struct Link {
 
 impl Member for Link {
     fn view(&self) -> View {
-        self.shared.published.load().view.clone()
+        self.shared.publication.load().view.clone()
     }
 
     fn leads(&self) -> bool {
-        let published = self.shared.published.load();
+        let published = self.shared.publication.load();
         published.leader == Some(self.shared.identity.member)
             && published.view.term() == published.term
     }
@@ -90,7 +90,7 @@ impl Member for Link {
 pub async fn run(shard: Rc<Shard>, client: Client, directory: PathBuf) {
     let (proposals, mut arrived) = mpsc::unbounded_channel();
     let link = Link { shared: Arc::clone(shard.shared()), proposals };
-    let cpus = shard.shared().cpus.clone();
+    let cpus = shard.shared().shards.cpus.clone();
     let thread = urd_base::thread::spawn("urd-follow", move || {
         // Ignore a failure to set the CPU affinity: the thread then shares the CPU of the executor that started it.
         urd_runtime::place(&cpus).ok();

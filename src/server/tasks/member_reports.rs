@@ -27,7 +27,7 @@ pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
     runtime::spawn_local(async move {
         loop {
             runtime::tick(INTERVAL).await;
-            if shared.member_reports.is_wanted.swap(false, Relaxed) {
+            if shared.console.member_reports.is_wanted.swap(false, Relaxed) {
                 refresh(&shared, &transport).await;
             }
         }
@@ -38,7 +38,7 @@ pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
 /// Requests the status reports of all members, and caches them for the web console.
 pub async fn refresh(shared: &Shared, transport: &Rc<Transport>) -> Arc<Vec<Reported>> {
     let own = Reported { member: shared.identity.member, report: Ok(own(shared)) };
-    let published = shared.published.load_full();
+    let published = shared.publication.load_full();
     let members = published.view.members().iter().map(|member| MemberId(member.id));
     let others = members.filter(|member| *member != shared.identity.member);
     let requests: Vec<_> = others
@@ -54,7 +54,7 @@ pub async fn refresh(shared: &Shared, transport: &Rc<Transport>) -> Arc<Vec<Repo
         reports.push(request.await);
     }
     let reports = Arc::new(reports);
-    shared.member_reports.known.store(Arc::clone(&reports));
+    shared.console.member_reports.known.store(Arc::clone(&reports));
     reports
 }
 
@@ -67,7 +67,7 @@ pub async fn request(transport: &Transport, member: MemberId) -> Result<MemberRe
 
 /// This member's status report: its raft position, sizes, counters and health.
 pub fn own(shared: &Shared) -> MemberReport {
-    let published = shared.published.load();
+    let published = shared.publication.load();
     MemberReport {
         committed: published.committed.0,
         revision: published.view.revision().0,
@@ -80,7 +80,7 @@ pub fn own(shared: &Shared) -> MemberReport {
         calls: shared.metrics.calls_started(),
         requests_applied: shared.metrics.server.requests_applied.load(Relaxed),
         time: unix_nanoseconds(),
-        started: shared.started,
+        started: shared.startup.time,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         is_disk_full: published.is_disk_full,
         damage: shared.metrics.scrubs.get().damage.unwrap_or_default(),

@@ -2,6 +2,7 @@
 
 pub(super) mod archiving;
 pub(super) mod auto_compaction;
+pub(super) mod console;
 mod follower;
 pub(super) mod member_reports;
 pub(super) mod migration;

@@ -1,30 +1,58 @@
-//! The audit log and the traces, if they are enabled.
+//! What watches calls beside the metrics: the audit log, traces, warnings about slow requests, and the statistics of v2.
 
 use std::sync::Arc;
 
+use urd_api::v2::hub::Tally;
 use urd_config::Config;
 use urd_monitoring::audit::{self, AuditLog};
 use urd_monitoring::metrics::Metrics;
 use urd_monitoring::traces::Tracer;
 use urd_rpc::Call;
+use urd_rpc::slow::SlowLog;
 use urd_runtime as runtime;
 use urd_system::SystemError;
 
 use crate::error::RunError;
 
+/// Everything that records calls, apart from the metrics.
+pub struct CallMonitors {
+    /// `None` without `--audit-log` and `--enable-distributed-tracing`.
+    pub observers: Option<Observers>,
+    /// Warnings about slow requests.
+    pub slow: Arc<SlowLog>,
+    /// Counters for the statistics pages of the v2 API.
+    pub v2_tally: Arc<Tally>,
+}
+
+impl CallMonitors {
+    /// Starts the threads of the audit log and the tracer on `cpus`, if they are enabled.
+    pub fn start(config: &Config, metrics: &Metrics, cpus: &[usize]) -> Result<Self, RunError> {
+        let slow = SlowLog::new(config.monitoring.slow_apply, config.monitoring.slow_request);
+        Ok(Self {
+            observers: Observers::start(config, metrics, cpus)?,
+            slow: Arc::new(slow),
+            v2_tally: Arc::default(),
+        })
+    }
+
+    pub fn audit_log(&self) -> Option<&Arc<AuditLog>> {
+        self.observers.as_ref()?.audit.as_ref()
+    }
+
+    pub fn has_tracer(&self) -> bool {
+        self.observers.as_ref().is_some_and(|observers| observers.tracer.is_some())
+    }
+}
+
 /// The audit log and the tracer, which observe calls. At least one of them is enabled.
 pub struct Observers {
-    pub audit: Option<Arc<AuditLog>>,
-    pub tracer: Option<Arc<Tracer>>,
+    audit: Option<Arc<AuditLog>>,
+    tracer: Option<Arc<Tracer>>,
 }
 
 impl Observers {
     /// Starts the audit log and the tracer. `None` if neither is enabled.
-    pub fn start(
-        config: &Config,
-        metrics: &Metrics,
-        cpus: &[usize],
-    ) -> Result<Option<Self>, RunError> {
+    fn start(config: &Config, metrics: &Metrics, cpus: &[usize]) -> Result<Option<Self>, RunError> {
         let begin = || {
             let cpus = cpus.to_vec();
             // Ignore a failure to lower the priority of the audit and trace threads: they then run at normal priority.

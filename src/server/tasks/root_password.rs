@@ -9,7 +9,6 @@
 //! During a migration the source decides about users. The member proposes nothing, and `api::required_auth` keeps it closed.
 
 use std::rc::Rc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use urd_api::auth::read_root_password;
@@ -52,7 +51,7 @@ pub fn begin(shard: &Rc<Shard>, view: &View, config: &Config) -> Result<(), RunE
 /// Whether the member has to enable authentication. It accepts no clients before that.
 pub fn is_due(shared: &Shared) -> bool {
     shared.limits.requires_auth
-        && !shared.is_auth_enabled.load(Relaxed)
+        && !shared.publication.is_auth_enabled()
         && !shared.migration.is_on()
 }
 

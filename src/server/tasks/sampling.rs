@@ -30,7 +30,7 @@ pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
             let newer_stages = shared.metrics.stage_counts();
             let newer = member_reports::refresh(&shared, &transport).await;
             let calls = |member| rate(member, &reports, &newer, |report| report.calls);
-            shared.samples.push(Sample {
+            shared.console.samples.push(Sample {
                 time: time / 1_000_000,
                 own_calls: calls(own).unwrap_or_default(),
                 calls: newer.iter().filter_map(|reported| calls(reported.member)).sum(),

@@ -1,0 +1,73 @@
+//! The newest state that the log shard has published. Shards and background threads read it without a lock.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use arc_swap::{ArcSwap, Guard};
+use urd_member::published::Published;
+use urd_store::Store;
+
+/// The newest [`Published`], and copies of the values that a put or a get needs, so that these need not load it.
+pub struct Publication {
+    newest: ArcSwap<Published>,
+    is_auth_enabled: AtomicBool,
+    bytes_in_use: AtomicU64,
+    refuses_growth: AtomicBool,
+    reads_aside: AtomicBool,
+}
+
+impl Default for Publication {
+    /// An empty store without a leader, until the log shard has opened the data.
+    fn default() -> Self {
+        Self {
+            newest: ArcSwap::from_pointee(Published::of_store(&Store::new())),
+            is_auth_enabled: AtomicBool::new(false),
+            bytes_in_use: AtomicU64::new(0),
+            refuses_growth: AtomicBool::new(false),
+            reads_aside: AtomicBool::new(false),
+        }
+    }
+}
+
+impl Publication {
+    /// Replaces the published state. Only the log shard calls this.
+    pub fn store(&self, published: Published, is_under_memory_pressure: bool) {
+        let is_auth_enabled = published.view.auth().is_enabled();
+        self.bytes_in_use.store(published.sizes.bytes_in_use, Relaxed);
+        self.refuses_growth.store(published.refuses_growth, Relaxed);
+        self.reads_aside.store(published.is_disk_stalled || is_under_memory_pressure, Relaxed);
+        self.newest.store(Arc::new(published));
+        self.is_auth_enabled.store(is_auth_enabled, Relaxed);
+    }
+
+    /// The published state, for a short use.
+    pub fn load(&self) -> Guard<Arc<Published>> {
+        self.newest.load()
+    }
+
+    /// The published state, for a caller that keeps it.
+    pub fn load_full(&self) -> Arc<Published> {
+        self.newest.load_full()
+    }
+
+    /// Whether v3's authentication is enabled.
+    pub fn is_auth_enabled(&self) -> bool {
+        self.is_auth_enabled.load(Relaxed)
+    }
+
+    /// Bytes of the store that count against the quota: its size without the free space.
+    pub fn bytes_in_use(&self) -> u64 {
+        self.bytes_in_use.load(Relaxed)
+    }
+
+    /// A copy of [`Published::refuses_growth`].
+    pub fn refuses_growth(&self) -> bool {
+        self.refuses_growth.load(Relaxed)
+    }
+
+    /// Whether a read of the store may wait for the disk: under memory pressure, and while the disk stalls.
+    pub fn reads_aside(&self) -> bool {
+        self.reads_aside.load(Relaxed)
+    }
+}

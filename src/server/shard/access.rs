@@ -1,0 +1,35 @@
+//! The settings with which each shard admits and authenticates clients.
+
+use std::sync::Arc;
+
+use urd_api::auth::{Authenticator, KeyError, Tokens};
+use urd_config::Config;
+use urd_rpc::cors::Origins;
+
+/// Which clients a member serves, and how they prove who they are.
+pub struct ClientAccess {
+    /// The origins that `--cors` allows.
+    pub origins: Origins,
+    /// The host names of `--host-whitelist`. If it is empty, all are allowed.
+    pub allowed_hosts: Vec<String>,
+    /// The kind of authentication tokens (`--auth-token`), with the keys that sign them.
+    tokens: Arc<Tokens>,
+    bcrypt_cost: u32,
+}
+
+impl ClientAccess {
+    /// Reads the keys that `--auth-token` names.
+    pub fn load(config: &Config) -> Result<Self, KeyError> {
+        Ok(Self {
+            origins: Origins::new(config.cors.clone()),
+            allowed_hosts: config.network.allowed_hosts.clone(),
+            tokens: Arc::new(Tokens::load(&config.auth.tokens)?),
+            bcrypt_cost: config.auth.bcrypt_cost,
+        })
+    }
+
+    /// A new authenticator for one shard.
+    pub fn authenticator(&self) -> Authenticator {
+        Authenticator::new(Arc::clone(&self.tokens), self.bcrypt_cost)
+    }
+}

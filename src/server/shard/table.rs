@@ -1,0 +1,42 @@
+//! What all threads of a member know about each shard.
+
+use urd_system::progress::Progress;
+
+use crate::listeners::placement::Placement;
+use crate::mesh::watching::Watching;
+
+/// The CPU, the connections, the watchers and the progress of each shard, by its number. The log shard has number 0.
+pub struct ShardTable {
+    /// The CPU of each shard that serves clients.
+    pub cpus: Vec<usize>,
+    pub placement: Placement,
+    /// For each shard, whether it has watchers, and up to which revision they have read.
+    pub watching: Vec<Watching>,
+    /// The progress of shards and log writes, for the service manager's watchdog.
+    pub progress: Progress,
+}
+
+impl ShardTable {
+    /// A table of one shard for each of `cpus`, and of the [probe shard](Self::probe_shard) if there is one.
+    pub fn new(cpus: &[usize], has_probe_shard: bool) -> Self {
+        let count = if has_probe_shard { cpus.len() + 1 } else { cpus.len() };
+        Self {
+            cpus: cpus.to_vec(),
+            placement: Placement::new(cpus.len()),
+            watching: (0..count).map(|_| Watching::default()).collect(),
+            progress: Progress::new(count),
+        }
+    }
+
+    /// The number of shards, including the probe shard.
+    pub fn count(&self) -> usize {
+        self.watching.len()
+    }
+
+    /// The number of the shard that serves only `--listen-metrics-urls`, if that flag is set. It reads nothing from files, so it
+    /// responds even while the other shards wait for a mapped page. It shares the last CPU.
+    pub fn probe_shard(&self) -> Option<usize> {
+        let id = self.cpus.len();
+        if id < self.count() { Some(id) } else { None }
+    }
+}

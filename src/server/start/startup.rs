@@ -1,0 +1,47 @@
+//! What a start of a member decides for as long as the member runs, and whether that start is complete.
+
+use std::io;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use urd_base::ids::MemberId;
+use urd_base::{random, url};
+use urd_config::Config;
+use urd_proto::etcdserverpb::Member;
+
+use crate::clock::unix_nanoseconds;
+
+/// This start of the member.
+pub struct Startup {
+    /// The id, the name and the client URLs of this member, which it publishes in the table of members.
+    pub advertised: Member,
+    /// A random number, from which the shards derive the ids of new leases.
+    pub seed: u64,
+    /// When this member started, in nanoseconds of Unix time.
+    pub time: i64,
+    is_complete: AtomicBool,
+}
+
+impl Startup {
+    /// # Errors
+    /// The kernel gives no random number.
+    pub fn begin(config: &Config, own: MemberId) -> io::Result<Self> {
+        let advertised = Member {
+            id: own.0,
+            name: config.name.clone(),
+            client_ur_ls: url::texts(&config.advertise_client_urls),
+            ..Member::default()
+        };
+        let seed = random::unpredictable()?;
+        Ok(Self { advertised, seed, time: unix_nanoseconds(), is_complete: AtomicBool::new(false) })
+    }
+
+    /// Records that the member accepts clients.
+    pub fn complete(&self) {
+        self.is_complete.store(true, Relaxed);
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.is_complete.load(Relaxed)
+    }
+}
