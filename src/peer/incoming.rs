@@ -82,6 +82,10 @@ impl Shared {
         mut reader: Reader,
         writer: Writer,
     ) -> Result<(), Broken> {
+        assert!(
+            hello.from != MemberId(0) || hello.purpose == Purpose::Request,
+            "invariant: a process that is not a member is admitted only for requests"
+        );
         let welcome = |out: &mut Vec<u8>| {
             frame::put_welcome(out, self.options.understood);
             out.extend_from_slice(&self.options.priority.to_le_bytes());
@@ -239,7 +243,8 @@ impl ConnectionGuard {
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         if !self.is_member {
-            self.shared.non_members.set(self.shared.non_members.get() - 1);
+            let others = self.shared.non_members.get().checked_sub(1);
+            self.shared.non_members.set(others.expect("invariant: the connection was counted"));
         }
         // Mark the peer as disconnected only if no newer control connection has replaced the closed one.
         if let Some(peer) = &self.control_of
@@ -359,6 +364,10 @@ struct Responses {
 impl Responses {
     /// Processes a request in a task, which ends with the connection.
     fn start(self: &Rc<Self>, shared: &Shared, from: Option<MemberId>, request: Numbered) {
+        assert!(
+            self.pending.get() < limits::PEER_REQUESTS_MAX,
+            "invariant: a connection with too many requests was closed"
+        );
         let Numbered { number, kind, body } = request;
         let response = shared.handler.request(from, kind, body);
         self.pending.set(self.pending.get() + 1);

@@ -29,7 +29,8 @@ impl Liveness {
     }
 
     pub(super) fn begin_outgoing(&self) {
-        self.outgoing_since.set(Some(Instant::now()));
+        let former = self.outgoing_since.replace(Some(Instant::now()));
+        assert!(former.is_none(), "invariant: there is one control connection to a peer at a time");
         self.is_gone.set(false);
     }
 

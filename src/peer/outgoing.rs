@@ -304,6 +304,7 @@ impl Remote {
         let mut ping_at = Instant::now();
         let mut reported = None;
         loop {
+            debug_assert!(!queue.is_writing.get(), "invariant: one task writes a queue");
             self.check_handshake(shared)?;
             out.clear();
             if purpose == Purpose::Control && self.cards.is_outdated.take() && self.knows_cards() {

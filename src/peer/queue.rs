@@ -40,6 +40,10 @@ impl MessageQueue {
     pub(super) fn pop(&self) -> Option<Message> {
         let message = self.messages.borrow_mut().pop_front()?;
         self.bytes.set(self.bytes.get() - size(&message));
+        debug_assert!(
+            self.bytes.get() == 0 || !self.messages.borrow().is_empty(),
+            "invariant: an empty queue has no bytes"
+        );
         Some(message)
     }
 
@@ -88,7 +92,8 @@ impl Requests {
         let (sender, receiver) = oneshot::channel();
         let number = self.last_number.get() + 1;
         self.last_number.set(number);
-        self.waiting.borrow_mut().insert(number, sender);
+        let former = self.waiting.borrow_mut().insert(number, sender);
+        assert!(former.is_none(), "invariant: the number of a request is never used twice");
         self.unsent.borrow_mut().push_back(Numbered { number, kind, body });
         self.wake.notify_one();
         Ok((number, receiver))

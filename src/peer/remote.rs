@@ -113,7 +113,8 @@ impl Remote {
 
     /// Ends all connections with a removed peer. The peer learns of its removal when its next handshake is refused.
     pub(super) fn leave(&self) {
-        self.is_leaving.set(true);
+        let was_leaving = self.is_leaving.replace(true);
+        assert!(!was_leaving, "invariant: a peer is removed once");
         self.requests.wake.notify_one();
         self.wake_connections();
     }

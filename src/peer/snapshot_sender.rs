@@ -126,7 +126,10 @@ pub(super) async fn send(
                 return Err(SnapshotError::Source(text));
             }
         };
-        assert!(chunk.len() <= limits::PEER_SNAPSHOT_CHUNK_BYTES, "a chunk is too long");
+        assert!(
+            chunk.len() <= limits::PEER_SNAPSHOT_CHUNK_BYTES,
+            "invariant: a chunk fits in a frame"
+        );
         sender
             .exchange(Kind::Chunk, &chunk, Kind::ChunkAck, limits::PEER_SNAPSHOT_STALL_MAX)
             .await?;

@@ -63,10 +63,11 @@ impl Frontend {
                 .detach();
             }
             ToShard::Listeners(listeners) => {
+                assert!(self.is_probe_shard(), "invariant: only the probe shard gets listeners");
                 self.accepting.replace(net::accept_all(listeners, &self.shard, &self.connections));
             }
             // The member's end does not wait for probes.
-            ToShard::Drain if self.shard.shared().shards.probe_shard() == Some(self.shard.id) => {
+            ToShard::Drain if self.is_probe_shard() => {
                 self.accepting.take();
                 self.connections.drain();
             }
@@ -115,6 +116,10 @@ impl Frontend {
         let shard = Rc::clone(&self.shard);
         let connections = Rc::clone(&self.connections);
         net::serve_encrypted(stream, listener, shard, connections).await;
+    }
+
+    fn is_probe_shard(&self) -> bool {
+        self.shard.shared().shards.probe_shard() == Some(self.shard.id)
     }
 
     fn count(&self) {

@@ -34,7 +34,8 @@ impl Placement {
 
     /// Counts the end of a connection on `shard`.
     pub fn release(&self, shard: usize) {
-        self.open[shard].fetch_sub(1, Relaxed);
+        let open = self.open[shard].fetch_sub(1, Relaxed);
+        assert!(open > 0, "invariant: a connection ends on the shard on which it was placed");
     }
 }
 

@@ -33,6 +33,7 @@ pub struct Accepting {
 impl Accepting {
     /// Passes the listeners for metrics and probes to their shard. The connections of clients wait in the backlog.
     pub fn start(listeners: Listeners, ports: &Rc<[Port]>, shared: &Arc<Shared>) -> Self {
+        assert_eq!(ports.len(), shared.shards.count(), "invariant: every shard has a port");
         if let Some(id) = shared.shards.probe_shard() {
             // The replay of the log has kept this shard's timer from running.
             shared.shards.progress.record_shard(0, Instant::now());
@@ -48,7 +49,8 @@ impl Accepting {
     }
 
     pub fn admit_clients(&self) {
-        self.apart.take();
+        let was_waiting = self.apart.take().is_some();
+        assert!(was_waiting, "invariant: clients are admitted once, and not after the stop");
         let tasks = spawn(self.clients.take(), &self.ports, &self.shared);
         self.tasks.borrow_mut().extend(tasks);
     }

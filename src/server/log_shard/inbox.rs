@@ -60,6 +60,7 @@ impl Inbox {
 
     /// Takes the queued events by swapping them with `empty`, whose allocation is reused.
     pub fn swap(&self, empty: &mut VecDeque<Event<runtime::Disk>>) {
+        debug_assert!(empty.is_empty(), "invariant: the member has received all earlier events");
         std::mem::swap(&mut *self.events.borrow_mut(), empty);
     }
 
@@ -91,7 +92,9 @@ impl Inbox {
     }
 
     pub fn respond(&self, ticket: Ticket, response: PeerResponse) {
+        let sender = self.tickets.borrow_mut().try_remove(ticket);
+        let sender = sender.expect("invariant: a request of a peer has one response");
         // The response is dropped if the peer has disconnected.
-        self.tickets.borrow_mut().remove(ticket).send(response).ok();
+        sender.send(response).ok();
     }
 }

@@ -130,7 +130,8 @@ impl Receiver {
         let arrived = snapshots::receive(self.disk.clone(), message, next, pause).await?;
         self.metrics.snapshot_saved(start.elapsed(), writing.get() + begun.get().elapsed());
         let (sender, outcome) = oneshot::channel();
-        inbox.snapshot_outcome.replace(Some(sender));
+        let former = inbox.snapshot_outcome.replace(Some(sender));
+        assert!(former.is_none(), "invariant: the member gets one snapshot at a time");
         inbox.push(Event::SnapshotArrived(Box::new(arrived)));
         outcome.await.unwrap_or_else(|_| Err("this member is stopping".to_owned()))
     }

@@ -109,6 +109,10 @@ impl<T: Send + 'static> Outbox<T> {
             self.queue.borrow_mut().push_back(message);
             return;
         }
+        debug_assert!(
+            self.queue.borrow().is_empty(),
+            "invariant: no message overtakes a queued one"
+        );
         if let Err(TrySendError::Full(message)) = self.sender.try_send(message) {
             self.queue.borrow_mut().push_back(message);
             self.draining.set(true);

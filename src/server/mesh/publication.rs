@@ -33,6 +33,11 @@ impl Default for Publication {
 impl Publication {
     /// Replaces the published state. Only the log shard calls this.
     pub fn store(&self, published: Published, is_under_memory_pressure: bool) {
+        debug_assert!(
+            published.view.applied() >= self.load().view.applied(),
+            "invariant: readers never go back to an earlier entry"
+        );
+        debug_assert!(published.term >= self.load().term, "invariant: the term never decreases");
         let is_auth_enabled = published.view.auth().is_enabled();
         self.bytes_in_use.store(published.sizes.bytes_in_use, Relaxed);
         self.refuses_growth.store(published.refuses_growth, Relaxed);

@@ -44,7 +44,9 @@ impl LeaseRequests {
     pub(super) fn settle(&self, responses: Vec<(Key, LeaseResponse)>) {
         let mut waiters = self.waiters.borrow_mut();
         for (key, response) in responses {
-            if let (_, Some(waiter)) = waiters.remove(key) {
+            let (_, waiter) =
+                waiters.try_remove(key).expect("invariant: a lease request has one response");
+            if let Some(waiter) = waiter {
                 // The response is dropped if the client has disconnected.
                 waiter.send(response).ok();
             }

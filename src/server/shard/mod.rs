@@ -93,6 +93,11 @@ pub struct Shard {
 impl Shard {
     /// Creates a shard. Call [`Shard::start`] to start its tasks.
     pub fn new(id: usize, shared: Arc<Shared>, uplink: Uplink) -> Rc<Self> {
+        assert_eq!(
+            id == 0,
+            matches!(uplink, Uplink::Local(_)),
+            "invariant: shard 0, and no other, runs on the log shard's executor"
+        );
         // Give each shard another seed, so that the shards choose different lease ids.
         let seed = SplitMix64::new(shared.startup.seed.wrapping_add(id as u64)).draw();
         Rc::new(Self {
@@ -178,7 +183,8 @@ impl Shard {
 
     /// Ends long-lived streams, such as watches, for a shutdown.
     pub fn drain(&self) {
-        self.draining.send_replace(true);
+        let was_draining = self.draining.send_replace(true);
+        assert!(!was_draining, "invariant: a shard is asked to drain once");
         self.state.watchers.borrow_mut().wake_all();
         self.state.v2_watchers.borrow_mut().wake_all();
     }
@@ -221,8 +227,14 @@ impl Shard {
                 let requests = outcomes.len();
                 let is_traced = self.shared.monitors.has_tracer();
                 let published = self.shared.publication.load();
-                let waiters = self.settle(key).into_iter().zip(outcomes).enumerate();
-                for (place, (waiter, outcome)) in waiters {
+                assert!(
+                    published.view.applied() >= view.applied(),
+                    "invariant: an entry is published before its responses"
+                );
+                let waiters = self.settle(key);
+                // Not in release builds: the outcomes are those of the entry that the leader has sent.
+                debug_assert_eq!(waiters.len(), requests, "invariant: an outcome for each request");
+                for (place, (waiter, outcome)) in waiters.into_iter().zip(outcomes).enumerate() {
                     if let Some(mut waiter) = waiter {
                         if is_traced && let Some(stages) = &stages {
                             waiter.written(&api_stages(stages), stages.published);
@@ -249,8 +261,10 @@ impl Shard {
             }
             Response::Leases(responses) => self.leases.settle(responses),
             Response::LeaderMoved { key, outcome } => {
+                let caller = self.transfers.borrow_mut().try_remove(key);
+                let caller = caller.expect("invariant: a transfer of leadership has one response");
                 // Ignore a failed send: the client that requested the leadership transfer has disconnected.
-                self.transfers.borrow_mut().remove(key).send(outcome).ok();
+                caller.send(outcome).ok();
             }
         }
     }

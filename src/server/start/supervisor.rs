@@ -57,6 +57,7 @@ pub fn run(
                 restart::HAS_OPENED.store(true, SeqCst);
             }
             Ok(Report::Ready) => {
+                assert!(is_open, "invariant: the data are open before the member is ready");
                 is_ready = true;
                 restart::HAS_SERVED.store(true, SeqCst);
                 let clients = &advertised.client_ur_ls;
