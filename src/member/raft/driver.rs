@@ -351,11 +351,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             let index = Index(state.index);
             if self.reads.is_of_other_cluster(&state.request_ctx, index) {
                 let leader = self.node.leader().unwrap_or_default();
-                return Err(Fatal::Diverged {
-                    leader,
-                    index: state.index + 1,
-                    committed: committed.0,
-                });
+                let index = state.index + 1;
+                return Err(Fatal::Diverged { leader, index, committed: committed.0 });
             }
             self.reads.confirm(&state.request_ctx, index);
         }

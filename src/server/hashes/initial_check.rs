@@ -152,8 +152,8 @@ async fn current_view(shard: &Rc<Shard>) -> View {
     }
 }
 
-/// Compares `view` with the data of the connected peers. Unlike [`Comparer::poll`], it asks them all at once, and also finds peers
-/// whose hashes match, but whose revision does not fit their applied index.
+/// Compares `view` with the data of the connected peers. Unlike [`Comparer::poll`], it asks them all at once, and also finds
+/// peers whose hashes match, but whose revision does not fit their applied index.
 async fn compare(comparer: &Comparer, view: &View) -> Tally {
     let revision = view.revision();
     let position = StorePosition { applied: view.applied(), revision };

@@ -42,7 +42,7 @@ use super::data_dir::{self, DataDir, DataDirError};
 use super::error::RunError;
 use super::listeners::certificates::Certificates;
 use super::listeners::frontend::Frontend;
-use super::listeners::listen::{self, Listeners};
+use super::listeners::listen::{self, Listeners, Listening};
 use super::log_shard::log_executor::LogExecutor;
 use super::mesh::publication::Publication;
 use super::mesh::uplink::Uplink;
@@ -164,10 +164,7 @@ fn start(
     let config = &Config { force_new_cluster, ..config.clone() };
 
     // Step 5: open the listeners for clients and peers, and create the member's directories.
-    let listeners = match opened.into_inner() {
-        Some(listeners) => Listeners { metrics, ..listeners },
-        None => Listeners::open(config, metrics, &certificates, stop)?,
-    };
+    let listeners = open_listeners(config, opened.into_inner(), metrics, &certificates, stop)?;
     create_member(config, &mut data_dir, &claim)?;
 
     let shared = Arc::new(options::shared(config, &claim.identity, &cpus, etcd)?);
@@ -212,6 +209,20 @@ fn obtain_data(
     match of_etcd {
         Some(of_etcd) => of_etcd.run(ahead, start.stop),
         None => restoring::run(config, start),
+    }
+}
+
+/// Opens the listeners for clients and peers, unless an earlier step has `opened` them already.
+fn open_listeners(
+    config: &Config,
+    opened: Option<Listeners>,
+    metrics: Vec<Listening>,
+    certificates: &Certificates,
+    stop: &Stop,
+) -> Result<Listeners, RunError> {
+    match opened {
+        Some(listeners) => Ok(Listeners { metrics, ..listeners }),
+        None => Listeners::open(config, metrics, certificates, stop),
     }
 }
 
