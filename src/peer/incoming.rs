@@ -20,7 +20,7 @@ use super::error::RefusalReason;
 use super::frame::{self, Hello, Kind, Malformed, Numbered, Purpose};
 use super::remote::{Peers, Remote};
 use super::shared::Shared;
-use super::snapshot_reader;
+use super::snapshot_reader::accept::accept_snapshot;
 
 /// Most connections that are accepted at a time from processes that are not members.
 const UNKNOWN_PEERS_MAX: usize = 64;
@@ -82,6 +82,10 @@ impl Shared {
         mut reader: Reader,
         writer: Writer,
     ) -> Result<(), Broken> {
+        assert!(
+            hello.from != MemberId(0) || hello.purpose == Purpose::Request,
+            "invariant: a process that is not a member is admitted only for requests"
+        );
         let welcome = |out: &mut Vec<u8>| {
             frame::put_welcome(out, self.options.understood);
             out.extend_from_slice(&self.options.priority.to_le_bytes());
@@ -97,9 +101,7 @@ impl Shared {
                 let taken = take_messages(self, &peer, hello.purpose, &mut reader, &writer);
                 or(taken, peer.has_left(self)).await
             }
-            (Purpose::Snapshot, Some(peer)) => {
-                snapshot_reader::accept(self, &peer, reader, writer).await
-            }
+            (Purpose::Snapshot, Some(peer)) => accept_snapshot(self, &peer, reader, writer).await,
             (Purpose::Request, peer) => respond(self, peer.as_deref(), &mut reader, &writer).await,
             // Close the connection: the peer was removed after its HELLO was checked.
             (_, None) => Ok(()),
@@ -227,9 +229,12 @@ impl ConnectionGuard {
             shared.non_members.set(shared.non_members.get() + 1);
         }
         let since = Instant::now();
-        let control_of = peer.filter(|_| hello.purpose == Purpose::Control).map(Rc::clone);
-        if let Some(peer) = &control_of {
+        let mut control_of = None;
+        if hello.purpose == Purpose::Control
+            && let Some(peer) = peer
+        {
             peer.liveness.begin_incoming(since);
+            control_of = Some(Rc::clone(peer));
         }
         Self { shared: Rc::clone(shared), is_member, control_of, since }
     }
@@ -238,7 +243,8 @@ impl ConnectionGuard {
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         if !self.is_member {
-            self.shared.non_members.set(self.shared.non_members.get() - 1);
+            let others = self.shared.non_members.get().checked_sub(1);
+            self.shared.non_members.set(others.expect("invariant: the connection was counted"));
         }
         // Mark the peer as disconnected only if no newer control connection has replaced the closed one.
         if let Some(peer) = &self.control_of
@@ -269,8 +275,9 @@ async fn take_messages(
                 let message = message::decode(&body, peer.id, shared.options.member)
                     .map_err(frame::Malformed::from)?;
                 let Some(message) = message else { continue };
-                let is_append = message.get_msg_type() == MessageType::MsgAppend;
-                peer.traffic.borrow_mut().received_appends += u64::from(is_append);
+                if message.get_msg_type() == MessageType::MsgAppend {
+                    peer.traffic.borrow_mut().received_appends += 1;
+                }
                 shared.handler.message(message);
             }
             Kind::Card => {
@@ -357,6 +364,10 @@ struct Responses {
 impl Responses {
     /// Processes a request in a task, which ends with the connection.
     fn start(self: &Rc<Self>, shared: &Shared, from: Option<MemberId>, request: Numbered) {
+        assert!(
+            self.pending.get() < limits::PEER_REQUESTS_MAX,
+            "invariant: a connection with too many requests was closed"
+        );
         let Numbered { number, kind, body } = request;
         let response = shared.handler.request(from, kind, body);
         self.pending.set(self.pending.get() + 1);

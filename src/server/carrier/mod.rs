@@ -85,7 +85,9 @@ impl Carrier {
         }
         let takes_over = ahead.is_some();
         let watch = with_urd::Watch::new(&self.0, &stop);
-        match start::run_with(&self.0.config, &stop, ahead, &|shared| watch.start(shared)) {
+        match start::run_with(&self.0.config, &stop, ahead, &|identity, publication| {
+            watch.start(identity, publication)
+        }) {
             Err(error) if takes_over && self.has_data_of_etcd() => restart(&stop, Some(&error)),
             Err(error) => Err(error.into()),
             Ok(()) => match watch.switch() {
@@ -117,7 +119,10 @@ impl Carrier {
         } else {
             peers::program_of_newcomer(config)
         };
-        Ok((program == Program::Etcd).then_some(data_dir))
+        match program {
+            Program::Etcd => Ok(Some(data_dir)),
+            Program::Urd => Ok(None),
+        }
     }
 
     fn has_data_of_etcd(&self) -> bool {

@@ -24,6 +24,7 @@ use urd_base::random;
 use urd_base::version::Feature;
 use urd_member::raft::message::snapshot_message;
 use urd_member::{Event, PeerEvent, snapshots};
+use urd_monitoring::metrics::Metrics;
 use urd_peer::{SnapshotReader, Transport};
 use urd_runtime as runtime;
 use urd_store::View;
@@ -31,7 +32,6 @@ use urd_store::storage::Stream;
 use urd_wal::disk::ReadDisk;
 
 use super::inbox::Inbox;
-use crate::shard::Shared;
 
 /// Longest pause after writing a part of a received snapshot. The pauses leave the disk to clients' writes.
 const RECEIVER_PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -51,7 +51,7 @@ pub struct Receiver {
     disk: runtime::Disk,
     /// Held while a snapshot is received, so that the next snapshot waits until this one's files are installed or removed.
     turn: Mutex<()>,
-    shared: Arc<Shared>,
+    metrics: Arc<Metrics>,
 }
 
 /// Chooses the pauses between the chunks of a snapshot, which leave disk and network to clients' writes.
@@ -64,8 +64,9 @@ struct Pace {
 impl Pace {
     /// How long to pause after a snapshot chunk whose transfer lasted `took`. `sent` is the fraction of the snapshot sent so far.
     /// `last` is the raft log's last index, and `bytes` the size of its entries in memory.
-    fn pause(&mut self, took: Duration, sent: f64, (last, bytes): (Index, usize)) -> Duration {
-        let is_idle = std::mem::replace(&mut self.last, last) == last;
+    fn pause(&mut self, took: Duration, sent: f64, last: Index, bytes: usize) -> Duration {
+        let is_idle = self.last == last;
+        self.last = last;
         let used = bytes.saturating_sub(limits::WINDOW_BYTES_MAX);
         let is_urgent = used as f64 > sent * SPARE_BYTES as f64;
         if is_idle || is_urgent { Duration::ZERO } else { (took * PAUSES).min(SENDER_PAUSE_MAX) }
@@ -74,15 +75,16 @@ impl Pace {
 
 impl Receiver {
     /// A receiver that writes snapshots to `disk`, the directory of the checkpoint.
-    pub fn new(disk: runtime::Disk, shared: Arc<Shared>) -> Rc<Self> {
-        Rc::new(Self { disk, turn: Mutex::new(()), shared })
+    pub fn new(disk: runtime::Disk, metrics: Arc<Metrics>) -> Rc<Self> {
+        Rc::new(Self { disk, turn: Mutex::new(()), metrics })
     }
 
     /// Starts a task that receives and installs a snapshot, and reports the outcome to its sender.
     pub fn receive(
         self: Rc<Self>,
         inbox: Rc<Inbox>,
-        (from, own): (MemberId, MemberId),
+        from: MemberId,
+        own: MemberId,
         header: &[u8],
         mut reader: SnapshotReader,
     ) {
@@ -126,9 +128,10 @@ impl Receiver {
             begun.set(Instant::now());
         };
         let arrived = snapshots::receive(self.disk.clone(), message, next, pause).await?;
-        self.shared.metrics.snapshot_saved(start.elapsed(), writing.get() + begun.get().elapsed());
+        self.metrics.snapshot_saved(start.elapsed(), writing.get() + begun.get().elapsed());
         let (sender, outcome) = oneshot::channel();
-        inbox.snapshot_outcome.replace(Some(sender));
+        let former = inbox.snapshot_outcome.replace(Some(sender));
+        assert!(former.is_none(), "invariant: the member gets one snapshot at a time");
         inbox.push(Event::SnapshotArrived(Box::new(arrived)));
         outcome.await.unwrap_or_else(|_| Err("this member is stopping".to_owned()))
     }
@@ -191,7 +194,8 @@ async fn stream(
             let sent = source.progress();
             let due = Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND_MIN);
             let spare = due.saturating_sub(start.elapsed());
-            runtime::sleep(pace.pause(took, sent, inbox.log.get()).min(spare)).await;
+            let (last_index, window_bytes) = inbox.log.get();
+            runtime::sleep(pace.pause(took, sent, last_index, window_bytes).min(spare)).await;
         }
         begun = Some(Instant::now());
         // Read the snapshot's next chunk on another thread, so that the log shard does not wait for the disk.
@@ -217,14 +221,14 @@ mod tests {
         let mut pace = Pace::default();
         let took = Duration::from_millis(10);
         let usual = limits::WINDOW_BYTES_MAX;
-        assert_eq!(pace.pause(took, 0.1, (Index(5), usual)), took * PAUSES);
-        assert_eq!(pace.pause(took, 0.1, (Index(5), usual)), Duration::ZERO, "nobody writes");
-        assert_eq!(pace.pause(took * 100, 0.1, (Index(6), usual)), SENDER_PAUSE_MAX);
+        assert_eq!(pace.pause(took, 0.1, Index(5), usual), took * PAUSES);
+        assert_eq!(pace.pause(took, 0.1, Index(5), usual), Duration::ZERO, "nobody writes");
+        assert_eq!(pace.pause(took * 100, 0.1, Index(6), usual), SENDER_PAUSE_MAX);
         // A tenth of the allowance is used up. That is fine with a fifth of the snapshot sent, not with a twentieth.
         let tenth = usual + SPARE_BYTES / 10;
-        assert_eq!(pace.pause(took, 0.2, (Index(7), tenth)), took * PAUSES);
-        assert_eq!(pace.pause(took, 0.05, (Index(8), tenth)), Duration::ZERO);
+        assert_eq!(pace.pause(took, 0.2, Index(7), tenth), took * PAUSES);
+        assert_eq!(pace.pause(took, 0.05, Index(8), tenth), Duration::ZERO);
         let all = limits::CATCH_UP_BYTES_MAX;
-        assert_eq!(pace.pause(took, 1.0, (Index(9), all)), Duration::ZERO);
+        assert_eq!(pace.pause(took, 1.0, Index(9), all), Duration::ZERO);
     }
 }

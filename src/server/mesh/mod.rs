@@ -5,6 +5,7 @@
 //! member responds to each once.
 
 pub(super) mod port;
+pub(super) mod publication;
 pub(super) mod uplink;
 pub(super) mod watching;
 
@@ -20,7 +21,7 @@ use urd_member::{Response, ShardRequest};
 use urd_net::{Bound, ListenerOptions};
 use urd_runtime::{self as runtime, AcceptedTcpStream};
 
-use super::log_shard::signal::Signal;
+use super::signal::Signal;
 
 /// Capacity of a channel between two shards, in messages.
 const CHANNEL_MESSAGES: usize = 256;
@@ -108,6 +109,10 @@ impl<T: Send + 'static> Outbox<T> {
             self.queue.borrow_mut().push_back(message);
             return;
         }
+        debug_assert!(
+            self.queue.borrow().is_empty(),
+            "invariant: no message overtakes a queued one"
+        );
         if let Err(TrySendError::Full(message)) = self.sender.try_send(message) {
             self.queue.borrow_mut().push_back(message);
             self.draining.set(true);

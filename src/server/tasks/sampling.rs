@@ -12,8 +12,8 @@ use urd_peer::Transport;
 use urd_runtime as runtime;
 
 use super::member_reports;
+use crate::clock::unix_nanoseconds;
 use crate::shard::Shared;
-use crate::shard::shared::unix_nanoseconds;
 
 /// Starts the task that samples request rates and write latencies for the web console.
 pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
@@ -30,7 +30,7 @@ pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
             let newer_stages = shared.metrics.stage_counts();
             let newer = member_reports::refresh(&shared, &transport).await;
             let calls = |member| rate(member, &reports, &newer, |report| report.calls);
-            shared.samples.push(Sample {
+            shared.console.samples.push(Sample {
                 time: time / 1_000_000,
                 own_calls: calls(own).unwrap_or_default(),
                 calls: newer.iter().filter_map(|reported| calls(reported.member)).sum(),
@@ -54,9 +54,12 @@ fn rate(
 ) -> Option<f32> {
     let before = find(member, before)?;
     let after = find(member, after)?;
+    if before.started != after.started {
+        return None;
+    }
     let nanoseconds = after.time.checked_sub(before.time).filter(|passed| *passed > 0)?;
     let growth = counter(after).checked_sub(counter(before))?;
-    (before.started == after.started).then(|| growth as f32 * 1e9 / nanoseconds as f32)
+    Some(growth as f32 * 1e9 / nanoseconds as f32)
 }
 
 fn find(member: MemberId, reports: &[Reported]) -> Option<&MemberReport> {
