@@ -75,7 +75,10 @@ pub fn alarm_to_raise(view: &View, member: MemberId) -> Option<AlarmRequest> {
     let alarm = AlarmType::Nospace;
     let action = AlarmAction::Activate.into();
     let is_raised = view.alarms(alarm).iter().any(|raised| raised.member_id == member.0);
-    (!is_raised).then(|| AlarmRequest { action, member_id: member.0, alarm: alarm.into() })
+    if is_raised {
+        return None;
+    }
+    Some(AlarmRequest { action, member_id: member.0, alarm: alarm.into() })
 }
 
 /// Whether a request of `cost` bytes exceeds the quota, or the space on the disks.
@@ -128,10 +131,8 @@ mod tests {
 
     #[test]
     fn deletions_and_compactions_cost_nothing() {
-        let [put, lease] = [
-            Command::Put(PutRequest::default()),
-            Command::LeaseGrant(LeaseGrantRequest::default()),
-        ];
+        let put = Command::Put(PutRequest::default());
+        let lease = Command::LeaseGrant(LeaseGrantRequest::default());
         assert_eq!([cost(&put), cost(&lease)], [KEY_COST, LEASE_COST]);
         let delete = Command::DeleteRange(DeleteRangeRequest::default());
         let compaction = Command::Compaction(CompactionRequest::default());

@@ -49,9 +49,12 @@ impl Scrubs {
     /// Records that a scrub begins, and returns its sequence number. `None` if no scrub is due or requested.
     pub fn begin(&self, is_due: bool) -> Option<u64> {
         self.update(|state| {
-            let begins = is_due || state.requested > state.begun;
-            state.begun += u64::from(begins);
-            begins.then_some(state.begun)
+            let is_requested = state.requested > state.begun;
+            if !is_due && !is_requested {
+                return None;
+            }
+            state.begun += 1;
+            Some(state.begun)
         })
     }
 }

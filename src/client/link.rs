@@ -205,10 +205,11 @@ impl ServerPolicy {
         let mut targets = self.targets.borrow_mut();
         let mut new = targets[..self.configured].to_vec();
         for url in urls {
-            let alike = new.iter().find(|it| it.url.is_encrypted() == url.is_encrypted());
-            let Some(alike) = alike.filter(|_| new.iter().all(|it| it.url != url)) else {
+            if new.iter().any(|it| it.url == url) {
                 continue;
-            };
+            }
+            let alike = new.iter().find(|it| it.url.is_encrypted() == url.is_encrypted());
+            let Some(alike) = alike else { continue };
             let target = Target::new(&url, alike.encryption.as_ref().map(|it| &it.config));
             new.extend(target.ok().map(Arc::new));
         }
@@ -383,14 +384,14 @@ impl Target {
             host if host.contains(':') => ServerAddress::Tcp(format!("[{host}]:{}", url.port())),
             host => ServerAddress::Tcp(format!("{host}:{}", url.port())),
         };
-        let encryption = match config.filter(|_| url.is_encrypted()) {
-            None => None,
-            Some(config) => {
+        let encryption = match config {
+            Some(config) if url.is_encrypted() => {
                 let name = if is_unix { "localhost" } else { host };
                 let name = ServerName::try_from(name.to_owned())
                     .map_err(|_| StartError::Name(url.to_string()))?;
                 Some(Encryption { config: Arc::clone(config), name })
             }
+            _ => None,
         };
         Ok(Target { url: url.clone(), server, encryption })
     }

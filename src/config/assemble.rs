@@ -259,7 +259,7 @@ fn auto_compaction(
 
 /// The value of `--data-dir`. `None` if the directory follows from the name of the member.
 fn given_data_dir(settings: &Settings) -> Option<PathBuf> {
-    settings.path("data-dir").filter(|_| settings.is_set("data-dir"))
+    if settings.is_set("data-dir") { settings.path("data-dir") } else { None }
 }
 
 fn listen(settings: &Settings, name: &'static str) -> Result<Vec<ListenUrl>, Failure> {

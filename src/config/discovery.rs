@@ -104,10 +104,12 @@ pub(super) fn first_start_error(settings: &Settings) -> Option<String> {
              --discovery-endpoints, or name all members with --initial-cluster",
             settings.origin("discovery").suffix()
         ))
-    } else {
+    } else if given(SRV_NAME) {
         let error =
             "--discovery-srv-name needs --discovery-srv: set it to the domain of the SRV records";
-        given(SRV_NAME).then(|| error.to_owned())
+        Some(error.to_owned())
+    } else {
+        None
     }
 }
 

@@ -11,7 +11,7 @@ use super::settings::Settings;
 /// The value of `gate` in `--feature-gates`, by name or through `AllAlpha`; `None` if unset. `gate` must have an effect in Urd.
 pub(super) fn value(settings: &Settings, gate: &str) -> Result<Option<bool>, Failure> {
     let gates = settings.read("feature-gates", parse)?;
-    let all = gates.get(ALL_ALPHA).filter(|_| gate != AUTO_PROMOTE);
+    let all = if gate == AUTO_PROMOTE { None } else { gates.get(ALL_ALPHA) };
     Ok(gates.get(gate).or(all).copied())
 }
 
@@ -22,7 +22,8 @@ pub(super) fn is_on(settings: &Settings, gate: &str) -> Result<bool, Failure> {
 
 /// Warns of each feature gate that is set to a value that Urd ignores, because its behaviour is fixed.
 pub(super) fn warn(settings: &Settings, warnings: &mut Vec<String>) -> Result<(), Failure> {
-    let (gates, from) = (settings.read("feature-gates", parse)?, settings.origin("feature-gates"));
+    let gates = settings.read("feature-gates", parse)?;
+    let from = settings.origin("feature-gates");
     for (gate, _, effect) in GATES {
         if let (Fixed(fixed, why), Some(value)) = (effect, gates.get(gate))
             && value != fixed

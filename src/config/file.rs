@@ -150,8 +150,11 @@ impl Reader<'_> {
                 self.warn(entry.line, format!("{key} is set again below, and the last one counts"));
                 continue;
             }
-            let name = SECTIONS.iter().find(|(place, _)| *place == key).map(|(_, name)| *name);
-            let name = name.or((prefix.is_empty()).then_some(key.as_str()));
+            let name = match SECTIONS.iter().find(|(place, _)| *place == key) {
+                Some((_, name)) => Some(*name),
+                None if prefix.is_empty() => Some(key.as_str()),
+                None => None,
+            };
             if let Some(flag) = name.and_then(names::find) {
                 self.set(flag, key, entry.line, entry.node)?;
             } else if SECTIONS.iter().any(|(place, _)| starts_section(place, &key)) {

@@ -305,9 +305,11 @@ impl Config {
             .filter(|(_, host, _)| *host == own_host)
             .map(|(_, _, port)| port)
             .collect();
+        if ports.len() <= 1 {
+            return None;
+        }
         ports.sort_unstable();
-        let has_others = ports.len() > 1;
-        ports.iter().position(|port| *port == own_port).filter(|_| has_others)
+        ports.iter().position(|port| *port == own_port)
     }
 
     /// The initial members, sorted by their ids.

@@ -102,7 +102,7 @@ impl Settings {
         name: &'static str,
         read: impl FnOnce(&str) -> Result<T, String>,
     ) -> Result<Option<T>, Failure> {
-        self.read(name, |text| (!text.is_empty()).then(|| read(text)).transpose())
+        self.read(name, |text| if text.is_empty() { Ok(None) } else { read(text).map(Some) })
     }
 
     /// Warns that flag `name`, if it is set, has no effect without flag `other`. Call it only if `other` is not set.
@@ -129,7 +129,9 @@ impl Settings {
                 Ok(_) if is_replaced => Some("its new name is set too".to_owned()),
                 checked => checked.err(),
             };
-            if let Some(why) = why.filter(|_| setting.origin != Origin::CommandLine) {
+            if let Some(why) = why
+                && setting.origin != Origin::CommandLine
+            {
                 warnings.push(format!("--{name}{from} is ignored: {why}"));
                 self.values.remove(name);
                 continue;
@@ -182,7 +184,10 @@ impl Settings {
         // Without TLS, ignore the removed flag `ca-file` in a variable or a file, as etcd does. Refuse it on the command line.
         let is_flag = self.values.get(name)?.origin == Origin::CommandLine;
         let has_tls = self.path(certificate).is_some() || self.text(auto) == "true";
-        (!is_flag && !has_tls).then(|| format!("there is no TLS without --{certificate}"))
+        if is_flag || has_tls {
+            return None;
+        }
+        Some(format!("there is no TLS without --{certificate}"))
     }
 
     /// Appends to the text of `failure` where each flag that it names was set, such as in an environment variable.

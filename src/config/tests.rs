@@ -94,7 +94,9 @@ fn defaults_are_etcds() {
     assert_eq!(config.max_request_bytes, limits::REQUEST_BYTES_DEFAULT);
     assert_eq!(config.max_txn_ops, limits::TXN_OPS_DEFAULT);
     assert_eq!(config.max_concurrent_streams, u32::MAX);
-    let [min_time, interval, timeout] = [5, 7200, 20].map(Duration::from_secs);
+    let min_time = Duration::from_secs(5);
+    let interval = Duration::from_secs(7200);
+    let timeout = Duration::from_secs(20);
     assert_eq!(config.grpc_keepalive, Keepalive { min_time, interval, timeout });
     assert_eq!((config.shards, config.cpus, config.memory_limit), (None, None, None));
     assert_eq!(config.log.level, Level::Info);

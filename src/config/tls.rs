@@ -223,16 +223,17 @@ impl Flags {
         ];
         let ignored: Vec<String> =
             rules.iter().filter(|rule| rule.1).map(|(name, _)| format!("--{name}")).collect();
-        (!ignored.is_empty()).then(|| {
-            format!(
-                "ignoring {} because of --{}: certificates of the other side are not verified, so any process can \
-                 connect; set --{} and --{} to verify them",
-                ignored.join(" "),
-                self.auto,
-                self.cert_file,
-                self.key_file
-            )
-        })
+        if ignored.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "ignoring {} because of --{}: certificates of the other side are not verified, so any process can \
+             connect; set --{} and --{} to verify them",
+            ignored.join(" "),
+            self.auto,
+            self.cert_file,
+            self.key_file
+        ))
     }
 
     /// Checks that a client certificate comes with its key, and that allowed common names and host names are not both set.
@@ -294,20 +295,20 @@ impl Config {
         let has_client = client.has_certificate() || *client_auto;
         let has_peer = peer.has_certificate() || *peer_auto;
         let encrypted = |urls: &[ListenUrl]| urls.iter().find(|url| url.is_encrypted()).cloned();
-        let text = if let Some(url) = encrypted(&self.listen_client_urls)
-            .or_else(|| encrypted(&self.listen_client_http_urls))
-            .filter(|_| !has_client)
+        let text = if !has_client
+            && let Some(url) = encrypted(&self.listen_client_urls)
+                .or_else(|| encrypted(&self.listen_client_http_urls))
         {
             format!(
                 "TLS key/cert (--cert-file, --key-file) must be provided for client url {url} with \
                  HTTPS scheme"
             )
-        } else if let Some(url) = encrypted(&self.listen_metrics_urls).filter(|_| !has_client) {
+        } else if !has_client && let Some(url) = encrypted(&self.listen_metrics_urls) {
             format!(
                 "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure \
                  url {url}"
             )
-        } else if let Some(url) = encrypted(&self.listen_peer_urls).filter(|_| !has_peer) {
+        } else if !has_peer && let Some(url) = encrypted(&self.listen_peer_urls) {
             format!(
                 "cannot listen on TLS for {url}: KeyFile and CertFile are not presented; set \
                  --peer-cert-file and --peer-key-file"

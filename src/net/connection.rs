@@ -99,7 +99,7 @@ async fn serve_open<S: Service>(
 fn common_name(stream: &Stream, listener: &ListenerOptions) -> Option<Arc<str>> {
     let identity = listener.identity.as_ref()?;
     let name = stream.common_name().filter(|name| !name.is_empty())?;
-    identity.settings().client_cert_auth.then(|| name.into())
+    if identity.settings().client_cert_auth { Some(name.into()) } else { None }
 }
 
 /// Checks that the peer's certificate, if there is one, is valid for the address that the peer connects from.

@@ -262,7 +262,8 @@ impl Connections {
             }
         }
 
-        let tick_next = (!self.controls.borrow().is_empty()).then_some(self.options.tick);
+        let has_connections = !self.controls.borrow().is_empty();
+        let tick_next = if has_connections { Some(self.options.tick) } else { None };
         let deadline_next = self
             .deadlines
             .earliest()

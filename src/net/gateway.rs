@@ -102,7 +102,7 @@ fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
         let value = String::from_utf8_lossy(value.as_bytes());
         Status::new(Code::InvalidArgument, format!("invalid grpc-timeout: {value}"))
     })?;
-    Ok((!timeout.is_zero()).then_some(timeout))
+    if timeout.is_zero() { Ok(None) } else { Ok(Some(timeout)) }
 }
 
 /// A streamed response with a deadline.
@@ -119,8 +119,10 @@ impl Pieces for Timed {
         let Some(pieces) = &mut self.pieces else { return Poll::Ready(None) };
         if Pin::new(&mut self.timer).poll(context).is_ready() {
             self.pieces = None;
-            let line = gateway::last_line(&DEADLINE_EXCEEDED);
-            return Poll::Ready((!self.is_cut_off).then_some(line));
+            if self.is_cut_off {
+                return Poll::Ready(None);
+            }
+            return Poll::Ready(Some(gateway::last_line(&DEADLINE_EXCEEDED)));
         }
         let piece = std::task::ready!(pieces.poll_piece(context));
         self.is_cut_off = match &piece {

@@ -174,7 +174,10 @@ impl Deframer {
     /// Takes the next message from the buffered request stream. `None` until one has arrived in full.
     pub(super) fn next(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Status> {
         let Some(encoding) = self.framed else {
-            return Ok((!self.bytes.is_empty()).then(|| std::mem::take(&mut self.bytes).freeze()));
+            if self.bytes.is_empty() {
+                return Ok(None);
+            }
+            return Ok(Some(std::mem::take(&mut self.bytes).freeze()));
         };
         match check_head(&self.bytes, bytes_max, encoding)? {
             Some((is_compressed, message_bytes))

@@ -282,11 +282,14 @@ impl GrpcOptions {
             let address = listen_address("--metrics-addr", &address)?;
             listeners.push((Scope::Metrics, address, url.is_encrypted()));
         }
-        let own = self.tls.auto_tls && !tls.has_certificate();
-        let own = own.then(|| OwnCertificate {
-            directory: self.tls.data_dir.join("fixtures").join("proxy"),
-            years: self.tls.self_signed_cert_validity,
-        });
+        let own = if self.tls.auto_tls && !tls.has_certificate() {
+            Some(OwnCertificate {
+                directory: self.tls.data_dir.join("fixtures").join("proxy"),
+                years: self.tls.self_signed_cert_validity,
+            })
+        } else {
+            None
+        };
         Ok(GrpcProxy {
             listeners,
             tls,

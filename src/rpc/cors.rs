@@ -19,7 +19,8 @@ impl Origins {
             return Some(HeaderValue::from_static("*"));
         }
         let origin = request.get(header::ORIGIN)?;
-        self.0.iter().any(|known| known.as_bytes() == origin.as_bytes()).then(|| origin.clone())
+        let is_allowed = self.0.iter().any(|known| known.as_bytes() == origin.as_bytes());
+        if is_allowed { Some(origin.clone()) } else { None }
     }
 
     /// The CORS header fields of the response. Empty if the request's origin is not allowed.

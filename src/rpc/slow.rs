@@ -42,7 +42,7 @@ impl SlowLog {
 
     /// Warns that a write or a read took long to apply. `prefix` is the log field of that name in etcd: empty for writes.
     pub fn warn_of_apply(&self, took: Duration, prefix: &str, details: impl FnOnce() -> Details) {
-        let Some(left_out) = self.applies.take() else { return };
+        let LineVerdict::Write { left_out } = self.applies.take() else { return };
         let Details { content, requests, response_bytes, response_count, .. } = details();
         let size = response_bytes.map_or_else(String::new, |bytes| format!("size:{bytes}"));
         let response = match response_count {
@@ -64,7 +64,7 @@ impl SlowLog {
     }
 
     fn warn_of_request(&self, call: &SlowCall, details: impl FnOnce() -> Details) {
-        let Some(left_out) = self.requests.take() else { return };
+        let LineVerdict::Write { left_out } = self.requests.take() else { return };
         let Details { content, request_count, response_count, stages, .. } = details();
         let start = DateTime::<Utc>::from(SystemTime::now() - call.took);
         let remote = call.client.map_or_else(|| "unix socket".to_owned(), |it| it.to_string());
@@ -103,26 +103,37 @@ struct Budget {
     left_out: AtomicU64,
 }
 
+/// What the rate limit decides about a log line.
+#[derive(Debug, PartialEq, Eq)]
+enum LineVerdict {
+    /// `left_out` is the number of lines that were left out before this one, if any.
+    Write {
+        left_out: Option<u64>,
+    },
+    LeaveOut,
+}
+
 impl Budget {
     fn new() -> Self {
         let zero = AtomicU64::default;
         Self { begun: Instant::now(), second: zero(), lines: zero(), left_out: zero() }
     }
 
-    /// Counts a log line. `None` if it exceeds the rate limit; otherwise the number of lines left out before it, if any.
-    fn take(&self) -> Option<Option<u64>> {
+    /// Counts a log line, and decides whether it is written.
+    fn take(&self) -> LineVerdict {
         self.take_in(self.begun.elapsed().as_secs())
     }
 
-    fn take_in(&self, second: u64) -> Option<Option<u64>> {
+    fn take_in(&self, second: u64) -> LineVerdict {
         if self.second.swap(second, Relaxed) != second {
             self.lines.store(0, Relaxed);
         }
         if self.lines.fetch_add(1, Relaxed) >= LINES_PER_SECOND {
             self.left_out.fetch_add(1, Relaxed);
-            return None;
+            return LineVerdict::LeaveOut;
         }
-        Some(Some(self.left_out.swap(0, Relaxed)).filter(|left_out| *left_out > 0))
+        let left_out = self.left_out.swap(0, Relaxed);
+        LineVerdict::Write { left_out: if left_out > 0 { Some(left_out) } else { None } }
     }
 }
 
@@ -277,9 +288,9 @@ mod tests {
     #[test]
     fn limits_the_lines_of_a_second() {
         let budget = Budget::new();
-        let lines = (0..1000).filter(|_| budget.take_in(7).is_some()).count();
-        assert_eq!(lines, 10);
-        assert_eq!(budget.take_in(8), Some(Some(990)));
-        assert_eq!(budget.take_in(8), Some(None));
+        let verdicts = (0..1000).map(|_| budget.take_in(7));
+        assert_eq!(verdicts.filter(|verdict| *verdict != LineVerdict::LeaveOut).count(), 10);
+        assert_eq!(budget.take_in(8), LineVerdict::Write { left_out: Some(990) });
+        assert_eq!(budget.take_in(8), LineVerdict::Write { left_out: None });
     }
 }

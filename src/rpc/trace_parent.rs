@@ -24,11 +24,10 @@ impl TraceParent {
             [0xff] => false,
             _ => rest.is_empty() || rest.starts_with(b"-"),
         };
-        (is_valid && trace != [0; 16] && span != [0; 8]).then_some(Self {
-            trace,
-            span,
-            is_sampled: flags & 1 == 1,
-        })
+        if !is_valid || trace == [0; 16] || span == [0; 8] {
+            return None;
+        }
+        Some(Self { trace, span, is_sampled: flags & 1 == 1 })
     }
 }
 

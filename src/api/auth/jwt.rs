@@ -159,8 +159,10 @@ impl Jwt {
             return Err("it is not valid yet");
         }
         let user = claims["username"].as_str().ok_or("it has no username")?;
-        let revision = second(&claims, "revision", 0).filter(|_| claims["revision"].is_number());
-        let revision = revision.ok_or("it has no revision")?;
+        let revision = match second(&claims, "revision", 0) {
+            Some(revision) if claims["revision"].is_number() => revision,
+            _ => return Err("it has no revision"),
+        };
         let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| "its signature is wrong")?;
         let is_right = match &self.verifying {
             Verifying::Hmac(key) => hmac::verify(key, signed.as_bytes(), &signature).is_ok(),

@@ -110,10 +110,11 @@ impl Passwords {
     /// A permit to use the bcrypt thread. `None` if too many passwords wait.
     pub fn enter(&self) -> Option<Permit> {
         let waiting = self.waiting.get();
-        (waiting < WAITING_MAX).then(|| {
-            self.waiting.set(waiting + 1);
-            Permit(Rc::clone(&self.waiting))
-        })
+        if waiting >= WAITING_MAX {
+            return None;
+        }
+        self.waiting.set(waiting + 1);
+        Some(Permit(Rc::clone(&self.waiting)))
     }
 }
 

@@ -150,10 +150,11 @@ impl SimpleTokens {
         let token = self.known.get(token)?;
         let is_valid = token.unused(now) < self.ttl
             && password_hash(&token.user) == Some(&token.password_hash);
-        is_valid.then(|| {
-            token.renew(now);
-            Arc::clone(&token.user)
-        })
+        if !is_valid {
+            return None;
+        }
+        token.renew(now);
+        Some(Arc::clone(&token.user))
     }
 }
 
@@ -169,7 +170,8 @@ mod tests {
 
     #[test]
     fn tokens_have_the_form_of_etcd() {
-        let [Secret(a), Secret(b)] = [17, 17].map(|index| new_token(index).unwrap());
+        let Secret(a) = new_token(17).unwrap();
+        let Secret(b) = new_token(17).unwrap();
         assert_ne!(a, b);
         assert!(SimpleToken::is_valid(a.as_bytes()) && a.ends_with(".17"), "{a}");
         let letters = "abcdefghABCDEFGH";
@@ -187,9 +189,12 @@ mod tests {
         let mut shards = [SimpleTokens::new(ttl), SimpleTokens::new(ttl)];
         let token = token("abc.7", start);
         assert!(!format!("{token:?}").contains("abc"));
-        shards.iter_mut().for_each(|shard| shard.insert(Arc::clone(&token), start));
+        for shard in &mut shards {
+            shard.insert(Arc::clone(&token), start);
+        }
         let user = |shard: usize, seconds| {
-            shards[shard].user(b"abc.7", at(seconds), |user| (user == "alice").then_some(&HASH))
+            let hash = |user: &str| if user == "alice" { Some(&HASH) } else { None };
+            shards[shard].user(b"abc.7", at(seconds), hash)
         };
         assert_eq!(user(0, 9).as_deref(), Some("alice"));
         assert_eq!(user(1, 18).as_deref(), Some("alice"));

@@ -18,9 +18,12 @@ static LAST: Mutex<Option<(Instant, Instant)>> = Mutex::new(None);
 
 /// Records a request to the peer port, if it is a raft stream of etcd.
 pub(super) fn record(request: &Request<Bytes>) {
+    if !request.uri().path().starts_with("/raft") {
+        return;
+    }
     let from = request.headers().get("x-server-from").and_then(|id| id.to_str().ok());
     let from = from.and_then(|id| u64::from_str_radix(id, 16).ok());
-    let Some(from) = from.filter(|_| request.uri().path().starts_with("/raft")) else { return };
+    let Some(from) = from else { return };
     let now = Instant::now();
     let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
     let warned = last.map(|(_, warned)| warned).filter(|at| at.elapsed() < WARNING_INTERVAL);

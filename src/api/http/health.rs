@@ -170,7 +170,7 @@ impl Parameters<'_> {
     fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.0.split('&').filter_map(move |pair| {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            (key == name).then_some(value)
+            if key == name { Some(value) } else { None }
         })
     }
 

@@ -18,7 +18,10 @@ pub fn clean(path: &str) -> String {
 pub fn redirect(request: &Request<Bytes>) -> Option<Response<Bytes>> {
     let path = request.uri().path();
     let clean = clean(path);
-    (clean != path).then(|| redirect_to(request, &clean, StatusCode::TEMPORARY_REDIRECT))
+    if clean == path {
+        return None;
+    }
+    Some(redirect_to(request, &clean, StatusCode::TEMPORARY_REDIRECT))
 }
 
 /// Redirects a request to the path `clean`, as Go's server does. The caller chooses `status`: Go's versions use 301 or 307.

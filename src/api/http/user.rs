@@ -28,8 +28,8 @@ pub(crate) async fn identify<N: Log>(
         let published = node.published();
         let user = published.view.auth().user(&name).filter(|user| !user.has_no_password());
         let Some(user) = user else { return Ok(None) };
-        let is_right = v3::auth::is_password(node, user, &Secret(password.into())).await;
-        return Ok(is_right?.then(|| proven(user)));
+        let is_right = v3::auth::is_password(node, user, &Secret(password.into())).await?;
+        return Ok(if is_right { Some(proven(user)) } else { None });
     }
     // Ignore the client certificate of a request with `Origin`: a browser presents it for the scripts and forms of any site.
     if authorization.is_none() && request.headers().contains_key(header::ORIGIN) {
@@ -42,7 +42,10 @@ pub(crate) async fn identify<N: Log>(
         let auth = published.view.auth();
         let caller = v3::identify(&**node, auth, &credentials).ok()??;
         // Reject a JWT that was signed before the last change of users or roles, as v3's KV service does.
-        auth.user(&caller.user).filter(|_| caller.revision == auth.revision()).map(proven)
+        if caller.revision != auth.revision() {
+            return None;
+        }
+        auth.user(&caller.user).map(proven)
     };
     let found = find();
     // An unknown auth token may be too new for this shard. Retry after a linearizable read, by which time it has arrived.

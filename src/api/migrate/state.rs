@@ -72,7 +72,7 @@ impl Migration {
     /// empty cluster before the migration begins.
     #[must_use]
     pub fn new(client: Option<Client>) -> Migration {
-        let phase = client.is_some().then_some(Phase::Copying);
+        let phase = if client.is_some() { Some(Phase::Copying) } else { None };
         let progress = watch::Sender::new(Progress { phase, ..Progress::default() });
         Migration { is_on: phase.is_some().into(), progress, client, ..Migration::default() }
     }
@@ -93,7 +93,8 @@ impl Migration {
         let bytes = bytes + FORWARDED_REQUEST_OVERHEAD_BYTES;
         let before = self.waiting.fetch_add(bytes, Relaxed);
         let waiting = Waiting { all: &self.waiting, bytes };
-        (before < FORWARDED_BYTES_MAX).then_some(waiting)
+        // If the request is refused, dropping `waiting` takes its bytes back.
+        if before < FORWARDED_BYTES_MAX { Some(waiting) } else { None }
     }
 
     /// Whether this member has had all of etcd's data at some time since its start, and so can check key and lease permissions.
@@ -119,7 +120,7 @@ impl Migration {
     /// The last error in copying from etcd, unless it is older than `FAILURE_AGE_MAX`. Only the leader has one.
     pub fn recent_failure(&self) -> Option<String> {
         let (time, text) = self.failure.borrow().clone()?;
-        (time.elapsed() < FAILURE_AGE_MAX).then_some(text)
+        if time.elapsed() < FAILURE_AGE_MAX { Some(text) } else { None }
     }
 
     pub fn progress(&self) -> Progress {
@@ -152,7 +153,8 @@ impl Migration {
         }
         let phase = match view.mirror() {
             Some(mirror) => Some(mirror.phase()),
-            None => begins.then_some(Phase::Copying),
+            None if begins => Some(Phase::Copying),
+            None => None,
         };
         let is_settled = view.mirror().is_some_and(|mirror| mirror.is_settled);
         let next = Progress { phase, revision: view.revision().0, is_settled };

@@ -30,8 +30,16 @@ pub struct Hub {
     by_path: BTreeMap<String, BTreeSet<usize>>,
     /// The v2 index of the next event to deliver to this shard's watches.
     next: u64,
-    /// (v3 auth enabled, v3 auth revision, v2 auth enabled) at the last delivery of events. A change wakes all watches.
-    auth: (bool, u64, bool),
+    /// The state of authentication at the last delivery of events. A change wakes all watches.
+    checked_auth: V2AuthStamp,
+}
+
+/// What the permissions of v2 watches depend on.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct V2AuthStamp {
+    is_v3_enabled: bool,
+    v3_revision: u64,
+    is_v2_enabled: bool,
 }
 
 struct Watch {
@@ -138,8 +146,13 @@ impl Hub {
 
     /// Queues a bounded number of new v2 events for their watches. Returns whether `view` has more events to deliver.
     pub(super) fn deliver(&mut self, view: &View) -> bool {
-        let auth = (view.auth().is_enabled(), view.auth().revision(), view.v2_auth_enabled());
-        if std::mem::replace(&mut self.auth, auth) != auth {
+        let auth = V2AuthStamp {
+            is_v3_enabled: view.auth().is_enabled(),
+            v3_revision: view.auth().revision(),
+            is_v2_enabled: view.v2_auth_enabled(),
+        };
+        if auth != self.checked_auth {
+            self.checked_auth = auth;
             self.wake_all();
         }
         let read = view.v2_for_each_event(self.next, EVENTS_PER_SLICE, |seen| {
@@ -176,7 +189,7 @@ impl Hub {
     fn watches_of(&self, seen: &FoundEvent<'_>) -> Vec<usize> {
         let path = seen.key();
         let above = path.match_indices('/').skip(1).filter_map(|(end, _)| path.get(..end));
-        let root = (path != "/").then_some("/");
+        let root = if path == "/" { None } else { Some("/") };
         let at = |path: &str| self.by_path.get(path).into_iter().flatten();
         let mut found: Vec<usize> =
             root.into_iter().chain(above).chain([path]).flat_map(at).copied().collect();

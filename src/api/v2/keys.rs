@@ -90,7 +90,7 @@ async fn read<N: Log>(
         return Err(denial(Denied::NotRoot));
     }
     let mut held = Held::until_the_end(Arc::clone(node.state().turns.memory()));
-    let read = list(node, &published, (path, parameters.recursive), (share, &mut held)).await;
+    let read = list(node, &published, path, parameters.recursive, share, &mut held).await;
     let tally = &node.state().v2_tally;
     let count = if read.is_ok() { &tally.gets } else { &tally.gets_failed };
     count.fetch_add(1, Relaxed);
@@ -109,8 +109,10 @@ async fn read<N: Log>(
 async fn list<N: Tasks>(
     node: &Rc<N>,
     published: &Published,
-    (path, recursive): (Path, bool),
-    (share, held): (&Share, &mut Held),
+    path: Path,
+    recursive: bool,
+    share: &Share,
+    held: &mut Held,
 ) -> Result<(Event, usize), Error> {
     let view = published.view.clone();
     let now = node.unix_nanoseconds();

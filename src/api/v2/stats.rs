@@ -47,12 +47,16 @@ pub(super) fn own<N: Leader + Upkeep>(node: &N) -> Response<Bytes> {
 /// Answers `/v2/stats/store`: the counts of v2 operations and watchers.
 pub(super) fn store<N: State>(node: &N) -> Response<Bytes> {
     let tally = &node.state().v2_tally;
-    let gets = (tally.gets.load(Relaxed), tally.gets_failed.load(Relaxed));
+    let gets = tally.gets.load(Relaxed);
+    let gets_failed = tally.gets_failed.load(Relaxed);
     let counts = node.published().view.v2_statistics();
-    responses::json(StatusCode::OK, counted(gets, &counts, tally.waiters.load(Relaxed)))
+    responses::json(
+        StatusCode::OK,
+        counted(gets, gets_failed, &counts, tally.waiters.load(Relaxed)),
+    )
 }
 
-fn counted((gets, gets_failed): (u64, u64), counts: &Counts, watchers: u64) -> String {
+fn counted(gets: u64, gets_failed: u64, counts: &Counts, watchers: u64) -> String {
     let Counts { sets, creates, updates, swaps, deletes, compared_deletes, expired } = counts;
     let mut text = format!("{{\"getsSuccess\":{gets},\"getsFail\":{gets_failed},");
     for (name, ends) in [
@@ -129,7 +133,7 @@ mod tests {
     #[test]
     fn prints_counts_in_etcds_order() {
         assert_eq!(
-            counted((1, 5), &Counts::default(), 2),
+            counted(1, 5, &Counts::default(), 2),
             "{\"getsSuccess\":1,\"getsFail\":5,\"setsSuccess\":0,\"setsFail\":0,\"deleteSuccess\":0,\
              \"deleteFail\":0,\"updateSuccess\":0,\"updateFail\":0,\"createSuccess\":0,\
              \"createFail\":0,\"compareAndSwapSuccess\":0,\"compareAndSwapFail\":0,\

@@ -69,7 +69,7 @@ async fn campaign<N: Node>(
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     let CampaignRequest { name, lease, value } = decode(message)?;
-    let entry = QueueKey::create(agent, (&*name, lease, value.clone())).await?;
+    let entry = QueueKey::create(agent, &name, lease, value.clone()).await?;
     // As in etcd, a repeated campaign with the same lease updates the candidate's value at once, even before it is elected.
     if entry.value.as_ref().is_some_and(|former| *former != value)
         && let Err(status) = put(agent, &entry.key, entry.revision, entry.lease.id, value).await

@@ -185,11 +185,11 @@ pub fn answer_range<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<d
         return node.spawn(async move {
             let begin = move || (begin_range(&view, &request), request);
             let (begun, request) = working.aside(begin).await;
-            go_on_with_range(&working, published, &request, (begun, start), reply);
+            go_on_with_range(&working, published, &request, begun, start, reply);
         });
     }
     let begun = begin_range(&published.view, &request);
-    go_on_with_range(node, published, &request, (begun, start), reply);
+    go_on_with_range(node, published, &request, begun, start, reply);
 }
 
 /// Scans and encodes the first key-values of a range. A small range is complete after that.
@@ -206,7 +206,8 @@ fn go_on_with_range<N: Upkeep>(
     node: &Rc<N>,
     published: Arc<Published>,
     request: &RangeRequest,
-    (begun, start): (Result<(Begun, Encoded), Rejected>, Instant),
+    begun: Result<(Begun, Encoded), Rejected>,
+    start: Instant,
     reply: Box<dyn Reply>,
 ) {
     match begun {
@@ -222,7 +223,7 @@ fn go_on_with_range<N: Upkeep>(
         }
         Ok((Begun::More(scan), encoded)) => {
             let reply = LargeRange { node: Rc::clone(node), start }.attach(reply);
-            read_on_in_turn(node, published, request.clone(), (*scan, encoded), reply);
+            read_on_in_turn(node, published, request.clone(), *scan, encoded, reply);
         }
     }
 }
@@ -249,7 +250,8 @@ fn read_on_in_turn<N: Tasks>(
     node: &Rc<N>,
     published: Arc<Published>,
     request: RangeRequest,
-    (scan, encoded): (RangeScan, Encoded),
+    scan: RangeScan,
+    encoded: Encoded,
     reply: Box<dyn Reply>,
 ) {
     let share = reply.share();
@@ -276,7 +278,8 @@ fn read_on_in_turn<N: Tasks>(
             return working.state().slow_calls.answer(|| reply.unary(encoded), details);
         }
         let has_memory = working.state().turns.memory().level() == Level::Plenty;
-        read_in_parts(&working, &published, request, has_memory.then_some((scan, encoded)), reply);
+        let begun = if has_memory { Some((scan, encoded)) } else { None };
+        read_in_parts(&working, &published, request, begun, reply);
     });
 }
 
@@ -298,7 +301,7 @@ fn read_in_parts<N: Tasks>(
     };
     let header = node.header(published);
     let details = move || Details::of_range(&request, None);
-    large::answer(node, (read, Origin::Read), header, reply, details);
+    large::answer(node, read, Origin::Read, header, reply, details);
 }
 
 /// Serves a `RangeStream` request from the store's newest published view.

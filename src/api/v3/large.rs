@@ -69,7 +69,8 @@ impl Unsent {
 /// the memory budget is too low, such as for sorting its keys. `details` are for the log of slow calls.
 pub(super) fn answer<N: Tasks>(
     node: &Rc<N>,
-    (read, origin): (LargeRead, Origin),
+    read: LargeRead,
+    origin: Origin,
     header: ResponseHeader,
     reply: Box<dyn Reply>,
     details: impl Fn() -> Details + 'static,
@@ -82,7 +83,7 @@ pub(super) fn answer<N: Tasks>(
         return reply.fail(Unsent::NoMemory.status(origin, header.revision));
     }
     node.spawn(async move {
-        let (read, measured) = measure(&*working, (read, &mut held), &*reply, &share).await;
+        let (read, measured) = measure(&*working, read, &mut held, &*reply, &share).await;
         let held_bytes = read.held_bytes();
         if let Err(unsent) = measured {
             // Free the failed read's memory before the error is sent: the client may retry with a smaller request at once.
@@ -112,7 +113,8 @@ async fn discard<N: Tasks>(node: &N, unsent: impl Send + 'static, held_bytes: us
 /// Computes the response's size in steps, between which the shard does other work. Returns `read`, which then knows the size.
 async fn measure<N: Tasks>(
     node: &N,
-    (mut read, held): (LargeRead, &mut Held),
+    mut read: LargeRead,
+    held: &mut Held,
     reply: &dyn Reply,
     share: &Share,
 ) -> (LargeRead, Result<(), Unsent>) {

@@ -239,9 +239,10 @@ fn in_vain(reply: &dyn Reply, encoded: &Encoded) -> Option<Status> {
         return Some(CANCELLED);
     }
     // Fail a response above the size limit, since etcd's clients would refuse it.
-    (encoded.payload_len() > limits::RESPONSE_BYTES_MAX).then(|| {
-        let max = limits::RESPONSE_BYTES_MAX;
+    let max = limits::RESPONSE_BYTES_MAX;
+    if encoded.payload_len() > max {
         let text = format!("etcdserver: the answer is larger than {max} bytes");
-        Status::new(Code::ResourceExhausted, text)
-    })
+        return Some(Status::new(Code::ResourceExhausted, text));
+    }
+    None
 }

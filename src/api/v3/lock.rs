@@ -20,7 +20,7 @@ pub(super) async fn lock<N: Node>(
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     let LockRequest { name, lease } = decode(message)?;
-    let entry = QueueKey::create(agent, (&*name, lease, Bytes::new())).await?;
+    let entry = QueueKey::create(agent, &name, lease, Bytes::new()).await?;
     let expired = || Status::new(Code::Unknown, "mutex: session is expired");
     let first = entry.wait_until_first(agent, reply).await?.ok_or_else(expired)?;
     Ok(Encoded::new(&LockResponse { header: first.header, key: first.key }))

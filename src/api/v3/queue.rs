@@ -76,7 +76,9 @@ impl QueueKey {
     /// Queues the caller for the lock or election `name`. All calls with the same lease share one key.
     pub(super) async fn create<N: Node>(
         agent: &Agent<N>,
-        (name, lease, value): (&[u8], i64, Bytes),
+        name: &[u8],
+        lease: i64,
+        value: Bytes,
     ) -> Result<Self, Status> {
         let lease = Lease::of(agent, lease).await?;
         let entered = Self::enter(agent, name, lease, value).await;
@@ -166,7 +168,7 @@ impl QueueKey {
         let own = RangeRequest { key: self.key.clone(), ..RangeRequest::default() };
         let own: RangeResponse = agent.call(Method::Range, &own).await?;
         let is_there = own.kvs.first().is_some_and(|own| own.create_revision == self.revision);
-        Ok(own.header.filter(|_| is_there))
+        if is_there { Ok(own.header) } else { Ok(None) }
     }
 
     pub(super) async fn leave<N: Node>(&self, agent: &Agent<N>) {

@@ -25,13 +25,14 @@ use crate::operations::Operations;
 /// Sends the outcome of a put, a deletion or a transaction. `view` is the view in which the write was published.
 pub fn answer_write<N: Tasks>(
     node: &Rc<N>,
-    (published, view): (&Published, &View),
+    published: &Published,
+    view: &View,
     reply: Box<dyn Reply>,
     outcome: Outcome,
 ) {
     match outcome {
         Ok(Response::Draft(draft)) => {
-            answer_draft(node, view.clone(), (*draft, Origin::Write), reply, Details::default);
+            answer_draft(node, view.clone(), *draft, Origin::Write, reply, Details::default);
         }
         outcome => answers::answer(&**node, published, reply, outcome),
     }
@@ -108,17 +109,20 @@ fn answer_drafted<N: Upkeep>(
     };
     let mut operations = Operations::default();
     operations.add_operation(draft.response());
-    (0..operations.ranges).for_each(|_| node.count_range());
+    for _ in 0..operations.ranges {
+        node.count_range();
+    }
     let view = read.view().clone();
     let request = read.into_request();
-    answer_draft(node, view, (draft, Origin::Read), reply, move || Details::of_txn(&request));
+    answer_draft(node, view, draft, Origin::Read, reply, move || Details::of_txn(&request));
 }
 
 /// Completes a response with the key-values from `view` that it still lacks, and sends it. `details` are for the slow call log.
 fn answer_draft<N: Tasks>(
     node: &Rc<N>,
     view: View,
-    (draft, origin): (Draft, Origin),
+    draft: Draft,
+    origin: Origin,
     mut reply: Box<dyn Reply>,
     details: impl Fn() -> Details + 'static,
 ) {
@@ -145,7 +149,7 @@ fn answer_draft<N: Tasks>(
                 }
                 let header = node.header_at(&published, draft.revision());
                 let read = LargeRead::draft(view, draft);
-                large::answer(node, (read, origin), header, reply, details);
+                large::answer(node, read, origin, header, reply, details);
             }
         }
     });

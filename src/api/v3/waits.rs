@@ -22,8 +22,8 @@ pub(super) fn end_without_leader<N: Leader>(
     node: &Rc<N>,
     needs_leader: bool,
 ) -> impl Future<Output = Option<Status>> + 'static {
-    let lost = needs_leader.then(|| node.leader_lost());
-    let migrating = node.state().migration.is_on().then(|| Rc::clone(node));
+    let lost = if needs_leader { Some(node.leader_lost()) } else { None };
+    let migrating = if node.state().migration.is_on() { Some(Rc::clone(node)) } else { None };
     async move {
         let leaderless = async {
             let Some(lost) = lost else { return pending().await };

@@ -86,7 +86,10 @@ fn search_list<'a>(domains: impl Iterator<Item = &'a str>) -> Vec<Name<'static>>
 /// Parses a DNS name, which may end with a dot. `None` if it is too long or not ASCII, or a label is empty or too long.
 pub(super) fn name(text: &str) -> Option<Name<'static>> {
     let has_empty_label = text.split_terminator('.').any(str::is_empty) || text.is_empty();
-    Name::new(text).ok().filter(|_| text.is_ascii() && !has_empty_label).map(Name::into_owned)
+    if !text.is_ascii() || has_empty_label {
+        return None;
+    }
+    Name::new(text).ok().map(Name::into_owned)
 }
 
 /// Applies one word of an `options` line of resolv.conf, such as `ndots:2`. Numbers are clamped as in resolv.conf(5).

@@ -111,8 +111,9 @@ impl Worker {
         };
         let sending = session.send(&request, self.limits.response_bytes);
         let answer = unless_stalled(self.timeouts.response, sending).await;
-        self.idle =
-            answer.as_ref().is_ok_and(|it| it.status < 300 && it.keeps_alive()).then_some(session);
+        if answer.as_ref().is_ok_and(|it| it.status < 300 && it.keeps_alive()) {
+            self.idle = Some(session);
+        }
         answer.map_err(Error::Broken)
     }
 
@@ -191,7 +192,9 @@ mod tests {
                 respond(stream.get_or_insert_with(|| listener.accept().unwrap().0), response);
                 assert_eq!(body(), "abc");
             }
-            if let Some(stream) = stream.filter(|_| last == OK) {
+            if last == OK
+                && let Some(stream) = stream
+            {
                 stream.shutdown(Shutdown::Write).unwrap();
                 assert_eq!(stream.peek(&mut [0]).unwrap(), 0);
             }

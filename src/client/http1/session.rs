@@ -28,13 +28,11 @@ impl HttpRequest {
     /// Encodes the request as HTTP/1.1. Fails if the path is not percent-encoded, or if a header's value has a line break.
     pub fn encode(&self, host: &str) -> io::Result<Vec<u8>> {
         let length = self.body.len().to_string();
-        let headers = [("Host", host)]
-            .into_iter()
-            .chain(self.headers.iter().map(|(name, value)| (*name, value.as_str())))
-            .chain(
-                (!["GET", "CONNECT"].contains(&self.method))
-                    .then_some(("Content-Length", length.as_str())),
-            );
+        let mut headers = vec![("Host", host)];
+        headers.extend(self.headers.iter().map(|(name, value)| (*name, value.as_str())));
+        if !["GET", "CONNECT"].contains(&self.method) {
+            headers.push(("Content-Length", &length));
+        }
         if !self.path.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(io::Error::other("the path is not percent-encoded"));
         }

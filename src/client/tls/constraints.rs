@@ -27,8 +27,8 @@ impl Name {
             Self::Uri(text) => text.is_ascii() && uri::host(text).is_some_and(is_domain),
             Self::Address(bytes) => address(bytes).is_some(),
         };
-        let names = all.each(Reader::any)?.into_iter().filter_map(Self::of);
-        names.map(|name| is_valid(&name).then_some(name)).collect()
+        let names: Vec<Self> = all.each(Reader::any)?.into_iter().filter_map(Self::of).collect();
+        if names.iter().all(is_valid) { Some(names) } else { None }
     }
 
     /// Converts a `GeneralName`. `None` for the kinds that Go does not know.
@@ -69,11 +69,14 @@ impl Name {
                 let host = uri::host(text)?;
                 let host = host.rsplit_once(':').map_or(host, |(host, _port)| host);
                 let is_address = host.contains(['[', ']', ':']) || host.parse::<IpAddr>().is_ok();
-                (!host.is_empty() && !is_address).then_some(host)?
+                if host.is_empty() || is_address {
+                    return None;
+                }
+                host
             }
             Self::Address(_) => "",
         };
-        is_domain(domain).then_some(domain)
+        if is_domain(domain) { Some(domain) } else { None }
     }
 }
 
@@ -205,7 +208,7 @@ fn is_domain(text: &str) -> bool {
 fn mailbox(text: &str) -> Option<(String, &str)> {
     let is_quoted = text.starts_with('"');
     let is_quotable = |it: char| it.is_ascii() && !"\0\n\r".contains(it);
-    let mut rest = text.get(usize::from(is_quoted)..)?.chars();
+    let mut rest = text.strip_prefix('"').unwrap_or(text).chars();
     let mut local = String::new();
     let domain = loop {
         match rest.next()? {
@@ -219,5 +222,8 @@ fn mailbox(text: &str) -> Option<(String, &str)> {
         }
     };
     let has_empty_atom = !is_quoted && local.split('.').any(str::is_empty);
-    (!has_empty_atom && is_domain(domain)).then_some((local, domain))
+    if has_empty_atom || !is_domain(domain) {
+        return None;
+    }
+    Some((local, domain))
 }

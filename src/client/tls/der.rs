@@ -125,7 +125,7 @@ impl<'a> Reader<'a> {
     pub(super) fn explicit(&mut self, number: u8) -> Option<Self> {
         let mut field = self.enter(constructed(number))?;
         let value = field.any()?;
-        field.is_empty().then_some(Self(value.encoded))
+        if field.is_empty() { Some(Self(value.encoded)) } else { None }
     }
 
     /// Calls `read` until nothing is left. It must consume at least one value.
@@ -175,14 +175,18 @@ impl<'a> Reader<'a> {
     pub(super) fn bits(&mut self) -> Option<Bits<'a>> {
         let &[unused @ 0..8, ref bytes @ ..] = self.content(BIT_STRING)? else { return None };
         let zeros = bytes.last().map_or(0, |last| last.trailing_zeros());
-        (zeros >= unused.into()).then_some(Bits { bytes, unused })
+        if zeros < unused.into() {
+            return None;
+        }
+        Some(Bits { bytes, unused })
     }
 
     /// The content of an object identifier, whose numbers may have any size.
     pub(super) fn long_identifier(&mut self) -> Option<&'a [u8]> {
         let bytes = self.content(IDENTIFIER)?;
         let is_shortest = numbers(bytes).all(|digits| !digits.starts_with(&[0x80]));
-        (is_shortest && *bytes.last()? < 0x80).then_some(bytes)
+        let is_complete = *bytes.last()? < 0x80;
+        if is_shortest && is_complete { Some(bytes) } else { None }
     }
 
     /// An object identifier as text, such as `2.5.29.17`. As in Go, each number must fit into 31 bits.
@@ -220,7 +224,10 @@ fn numbers(identifier: &[u8]) -> impl Iterator<Item = &[u8]> {
 pub(super) fn text(value: Value<'_>) -> Option<String> {
     let bytes = value.content;
     let ascii = |is_allowed: fn(&u8) -> bool| {
-        bytes.iter().all(is_allowed).then(|| String::from_utf8_lossy(bytes).into_owned())
+        if !bytes.iter().all(is_allowed) {
+            return None;
+        }
+        Some(String::from_utf8_lossy(bytes).into_owned())
     };
     match value.tag {
         UTF8_STRING => String::from_utf8(bytes.to_vec()).ok(),

@@ -122,10 +122,15 @@ impl Loaded {
         let mut warnings = Vec::new();
         for File { role, path, periods, flaw } in &self.files {
             let has_valid = periods.iter().any(|period| period.check(now).is_ok());
-            let last = periods.iter().max_by_key(|period| period.not_after).filter(|_| !has_valid);
-            let out_of_date = last.and_then(|period| period.check(now).err()).map(Flaw::OutOfDate);
-            for flaw in out_of_date.into_iter().chain(flaw.clone()) {
-                warnings.push(Warning { role: *role, path: path.clone(), flaw });
+            let mut warn = |flaw| warnings.push(Warning { role: *role, path: path.clone(), flaw });
+            if !has_valid
+                && let Some(last) = periods.iter().max_by_key(|period| period.not_after)
+                && let Err(cause) = last.check(now)
+            {
+                warn(Flaw::OutOfDate(cause));
+            }
+            if let Some(flaw) = flaw {
+                warn(flaw.clone());
             }
         }
         warnings

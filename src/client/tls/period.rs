@@ -47,7 +47,10 @@ fn zone_seconds(zone: &str) -> Option<i64> {
     let number: i64 = zone.get(1..)?.parse().ok()?;
     let hours = number / 100;
     let minutes = number % 100;
-    (number > 0 && hours <= 24 && minutes < 60).then_some(sign * (hours * 60 + minutes) * 60)
+    if number <= 0 || hours > 24 || minutes >= 60 {
+        return None;
+    }
+    Some(sign * (hours * 60 + minutes) * 60)
 }
 
 impl From<UnixTime> for Time {

@@ -87,7 +87,7 @@ fn pss_hash(parameters: &[u8]) -> Option<Hash> {
         && mask_digest.id == digest.id
         && [digest, mask_digest].iter().all(|it| matches!(it.parameters, [] | NULL))
         && trailer == 1;
-    is_usual.then_some(hash)
+    if is_usual { Some(hash) } else { None }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -198,7 +198,7 @@ fn modulus_bits(parameters: &[u8], key: &[u8]) -> Option<usize> {
     let mut numbers = Reader::new(key).enter(SEQUENCE)?;
     let modulus = numbers.positive()?;
     let exponent = numbers.number(INTEGER)?;
-    (parameters == NULL && exponent > 0).then(|| bits(modulus))
+    if parameters == NULL && exponent > 0 { Some(bits(modulus)) } else { None }
 }
 
 /// Whether a DSA key and its three parameters are positive numbers.

@@ -97,7 +97,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
         tls.set_buffer_limit(Some(UNSENT_BYTES_MAX));
         let is_new = matches!(tls, Connection::Server(_));
         let undecrypted = Vec::new();
-        let hello = is_new.then(Vec::new);
+        let hello = if is_new { Some(Vec::new()) } else { None };
         let mut encrypted =
             Box::new(Encrypted { stream, tls, undecrypted, is_new, hello, names: None });
         poll_fn(|context| encrypted.poll_handshake(context)).await?;
@@ -213,7 +213,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         // repeats the name in a second `ClientHello`, so intercept that one too.
         let is_retried =
             self.tls.handshake_kind() == Some(HandshakeKind::FullWithHelloRetryRequest);
-        self.hello = (hello == Hello::Hidden && is_first && is_retried).then(Vec::new);
+        let awaits_second = hello == Hello::Hidden && is_first && is_retried;
+        self.hello = if awaits_second { Some(Vec::new()) } else { None };
         Ok(())
     }
 

@@ -22,7 +22,7 @@ pub(super) fn host(uri: &str) -> Option<&str> {
     let authority = rest.split('/').next()?;
     let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     let is_web = ["http", "https"].iter().any(|it| it.eq_ignore_ascii_case(scheme.unwrap_or("")));
-    (has_only(user, b"@%") && is_host(host, is_web)).then_some(host)
+    if has_only(user, b"@%") && is_host(host, is_web) { Some(host) } else { None }
 }
 
 fn is_scheme(text: &str) -> bool {

@@ -16,11 +16,12 @@ use super::fields::Fields;
 /// The JSON fields of a call's audit line; `None` for a read-only call. `response` has the response's first bytes, if any.
 pub(super) fn describe(method: Method, message: &Bytes, response: &[u8]) -> Option<String> {
     let mut fields = Fields::default();
-    // A request that cannot be decoded still gets an audit line, with its error but without details.
-    let Ok(is_change) = add(&mut fields, method, message.clone(), response) else {
-        return Some(String::new());
-    };
-    is_change.then_some(fields.0)
+    match add(&mut fields, method, message.clone(), response) {
+        Ok(true) => Some(fields.0),
+        Ok(false) => None,
+        // A request that cannot be decoded still gets an audit line, with its error but without details.
+        Err(_) => Some(String::new()),
+    }
 }
 
 /// Adds the JSON fields that describe a call to `fields`. Returns whether the call may have changed something.
@@ -177,7 +178,8 @@ fn add_txn(fields: &mut Fields, request: &pb::TxnRequest, response: &[u8]) -> bo
         return false;
     }
     // `succeeded` is field 2 of a `TxnResponse`. Protobuf omits it if it is false, so a missing field means failure.
-    let succeeded = (!response.is_empty()).then(|| second_number(response) == Some(1));
+    let succeeded =
+        if response.is_empty() { None } else { Some(second_number(response) == Some(1)) };
     let mut writes = String::new();
     if succeeded != Some(false) {
         add_writes(&mut writes, &request.success);

@@ -48,10 +48,10 @@ impl Page {
         self.series(name, &[], value);
     }
 
-    /// Adds an info metric: a gauge with the value 1, whose `label` carries a text such as a version.
-    pub(super) fn fact(&mut self, name: &str, help: &str, label: (&str, &dyn Display)) {
+    /// Adds an info metric: a gauge with the value 1, whose `label` carries a `text` such as a version.
+    pub(super) fn fact(&mut self, name: &str, help: &str, label: &str, text: &dyn Display) {
         self.head(name, help, "gauge");
-        self.series(name, &[label], 1);
+        self.series(name, &[(label, text)], 1);
     }
 
     /// Adds a histogram without labels.

@@ -75,15 +75,15 @@ impl Server {
         let nearly_used = self.quota_nearly_used.load(Relaxed);
         page.gauge("urd_server_quota_nearly_used", help, nearly_used);
         let help = "Version of etcd whose API this member has.";
-        page.fact("etcd_server_version", help, ("server_version", &ETCD_VERSION));
+        page.fact("etcd_server_version", help, "server_version", &ETCD_VERSION);
         let members = published.view.members();
         let cluster = members.etcd_version().rsplit_once('.').map_or("", |(version, _)| version);
         let help = "Cluster version of etcd's API.";
-        page.fact("etcd_cluster_version", help, ("cluster_version", &cluster));
+        page.fact("etcd_cluster_version", help, "cluster_version", &cluster);
         let help =
             "Protocol version that all members understand. It is raised at the end of an upgrade.";
         page.gauge("urd_cluster_version", help, members.version());
-        page.fact("etcd_server_id", "This member's id.", ("server_id", &identity.member));
+        page.fact("etcd_server_id", "This member's id.", "server_id", &identity.member);
         self.show_proposals(page, published);
         self.show_events(page);
         self.show_checks(page);

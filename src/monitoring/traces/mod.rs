@@ -65,11 +65,16 @@ impl Tracer {
     /// header's "sampled" flag. Other calls are sampled at the configured rate.
     fn place(&self, call: &Call) -> Option<SpanContext> {
         if let Some(parent) = call.parent {
-            let place = SpanContext { trace: parent.trace, parent: Some(parent.span) };
-            return parent.is_sampled.then_some(place);
+            if !parent.is_sampled {
+                return None;
+            }
+            return Some(SpanContext { trace: parent.trace, parent: Some(parent.span) });
         }
         let trace = fastrand::u128(1..).to_be_bytes();
-        is_sampled(trace, self.ids_below).then_some(SpanContext { trace, parent: None })
+        if !is_sampled(trace, self.ids_below) {
+            return None;
+        }
+        Some(SpanContext { trace, parent: None })
     }
 
     /// Sends the queued spans, and blocks for at most `export::FLUSH_TIMEOUT`.

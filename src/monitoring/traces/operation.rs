@@ -11,16 +11,24 @@ use urd_store as store;
 use super::otlp::Attribute;
 
 /// The name and the attributes of the trace span for an operation inside a call, such as `put` or `range`.
-pub(super) type Operation = (&'static str, Vec<Attribute>);
+pub(super) struct Operation {
+    pub(super) name: &'static str,
+    pub(super) attributes: Vec<Attribute>,
+}
 
 /// The span name and attributes for a gRPC request. `None` if etcd has no span for it, or if the request is malformed.
 pub(super) fn of(method: Method, message: &Bytes) -> Option<Operation> {
     fn read<M: Message + Default>(message: &Bytes) -> Option<M> {
         M::decode(message.clone()).ok()
     }
-    Some(match method {
-        Method::Range => range("range", &read(message)?),
-        Method::RangeStream => range("range_streaming", &read(message)?),
+    let (name, attributes) = match method {
+        Method::Range => {
+            let request: pb::RangeRequest = read(message)?;
+            let mut attributes = range(&request);
+            attributes.push(Attribute::bool("keys_only", request.keys_only));
+            ("range", attributes)
+        }
+        Method::RangeStream => ("range_streaming", range(&read(message)?)),
         Method::Put => {
             ("put", vec![Attribute::bytes("key", &read::<pb::PutRequest>(message)?.key)])
         }
@@ -56,24 +64,22 @@ pub(super) fn of(method: Method, message: &Bytes) -> Option<Operation> {
             RequestUnion::CancelRequest(_) | RequestUnion::ProgressRequest(_) => return None,
         },
         _ => return None,
-    })
+    };
+    Some(Operation { name, attributes })
 }
 
 fn bounds(key: &[u8], range_end: &[u8]) -> Vec<Attribute> {
     vec![Attribute::bytes("range_begin", key), Attribute::bytes("range_end", range_end)]
 }
 
-fn range(name: &'static str, request: &pb::RangeRequest) -> Operation {
+fn range(request: &pb::RangeRequest) -> Vec<Attribute> {
     let mut attributes = bounds(&request.key, &request.range_end);
     attributes.extend([
         Attribute::number("rev", request.revision),
         Attribute::number("limit", request.limit),
         Attribute::bool("count_only", request.count_only),
     ]);
-    if name == "range" {
-        attributes.push(Attribute::bool("keys_only", request.keys_only));
-    }
-    (name, attributes)
+    attributes
 }
 
 fn watch(request: &pb::WatchCreateRequest) -> Vec<Attribute> {

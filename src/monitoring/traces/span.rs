@@ -58,18 +58,19 @@ impl Span {
     fn child(
         &self,
         parent: [u8; 8],
-        (name, attributes): Operation,
-        (start, end): (Instant, Instant),
+        operation: Operation,
+        start: Instant,
+        end: Instant,
     ) -> otlp::Span {
         otlp::Span {
             trace_id: self.place.trace.to_vec(),
             span_id: new_id().to_vec(),
             parent_span_id: parent.to_vec(),
-            name: name.to_owned(),
+            name: operation.name.to_owned(),
             kind: SpanKind::Internal.into(),
             start: self.unix(start),
             end: self.unix(end),
-            attributes,
+            attributes: operation.attributes,
             status: None,
         }
     }
@@ -85,7 +86,8 @@ impl Span {
         for (name, took) in took {
             let end = start + took;
             if !took.is_zero() {
-                spans.push(self.child(parent, (name, Vec::new()), (start, end)));
+                let stage = Operation { name, attributes: Vec::new() };
+                spans.push(self.child(parent, stage, start, end));
             }
             start = end;
         }
@@ -94,7 +96,7 @@ impl Span {
     /// Ends and exports the span of the oldest unanswered request of this gRPC stream, if there is one.
     fn end_request(&mut self) {
         if let Some((operation, start)) = self.waiting.pop_front() {
-            self.exporter.export(vec![self.child(self.id, operation, (start, Instant::now()))]);
+            self.exporter.export(vec![self.child(self.id, operation, start, Instant::now())]);
         }
     }
 
@@ -115,7 +117,7 @@ impl Span {
             start: self.unix(self.begun.1),
             end: self.unix(end),
             attributes,
-            status: is_failure(status.code).then_some(failure),
+            status: if is_failure(status.code) { Some(failure) } else { None },
         }
     }
 
@@ -155,7 +157,7 @@ impl Observer for Span {
         if !self.method.streams_requests()
             && let Some(operation) = operation::of(self.method, &self.message)
         {
-            let span = self.child(self.id, operation, (self.begun.1, now));
+            let span = self.child(self.id, operation, self.begun.1, now);
             parent = span.span_id.as_slice().try_into().unwrap_or(self.id);
             spans.push(span);
         }

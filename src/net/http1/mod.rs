@@ -208,8 +208,12 @@ async fn whole(
         if bytes > bytes_max {
             return Err(plain(StatusCode::PAYLOAD_TOO_LARGE, "the request body is too large\n"));
         }
-        kept = kept.filter(|_| !Allowance::at(memory.level()).refuses_body(bytes));
-        kept.iter_mut().for_each(|kept| kept.extend_from_slice(&data));
+        if Allowance::at(memory.level()).refuses_body(bytes) {
+            kept = None;
+        }
+        if let Some(kept) = &mut kept {
+            kept.extend_from_slice(&data);
+        }
         held.set(kept.as_ref().map_or(0, BytesMut::capacity));
     }
     let Some(body) = kept else {

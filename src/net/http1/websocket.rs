@@ -59,7 +59,10 @@ pub(super) fn accept<B>(request: &Request<B>) -> Option<Response<Body>> {
         && has(header::CONNECTION, "upgrade")
         && has(header::UPGRADE, "websocket")
         && has(header::SEC_WEBSOCKET_VERSION, "13");
-    let key = headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| is_handshake)?;
+    if !is_handshake {
+        return None;
+    }
+    let key = headers.get(header::SEC_WEBSOCKET_KEY)?;
     let hash = Sha1::new().chain_update(key.as_bytes()).chain_update(HANDSHAKE_ID).finalize();
 
     let mut response = Response::new(Body::Whole(Bytes::new()));

@@ -167,8 +167,11 @@ fn is_field_name(name: &[u8]) -> bool {
 }
 
 fn parse_length(text: &[u8]) -> Result<u64, Malformed> {
-    let digits = std::str::from_utf8(text).ok().filter(|_| text.iter().all(u8::is_ascii_digit));
-    digits.and_then(|digits| digits.parse().ok()).ok_or(Malformed)
+    if !text.iter().all(u8::is_ascii_digit) {
+        return Err(Malformed);
+    }
+    let digits = std::str::from_utf8(text).map_err(|_| Malformed)?;
+    digits.parse().map_err(|_| Malformed)
 }
 
 /// Reads the method, the timeout and the message encoding of a gRPC call. The error is the response to an invalid call.

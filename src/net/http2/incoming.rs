@@ -68,8 +68,10 @@ impl Incoming {
         let Some(head) = Head::parse(&self.frame) else { return Ok(None) };
         check_length(head)?;
         self.add_up_to(HEAD_BYTES + head.length, input);
-        let is_complete = self.frame.len() == HEAD_BYTES + head.length;
-        Ok(is_complete.then(|| (head, std::mem::take(&mut self.frame))))
+        if self.frame.len() != HEAD_BYTES + head.length {
+            return Ok(None);
+        }
+        Ok(Some((head, std::mem::take(&mut self.frame))))
     }
 
     fn add_up_to(&mut self, bytes: usize, input: &mut &[u8]) {

@@ -134,7 +134,8 @@ impl Sender {
 
     pub(super) fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
         let at = self.out.len();
-        self.last_data = (kind == kind::DATA && flags == 0).then_some(LastData { stream, at });
+        let is_plain_data = kind == kind::DATA && flags == 0;
+        self.last_data = if is_plain_data { Some(LastData { stream, at }) } else { None };
         self.measurable |= matches!(kind, kind::DATA | kind::HEADERS | kind::WINDOW_UPDATE);
         Head { length: payload.len(), kind, flags, stream }.put(&mut self.out);
         self.out.extend_from_slice(payload);

@@ -70,10 +70,10 @@ fn frames(mut bytes: &[u8]) -> Vec<(u8, u8, u32, Vec<u8>)> {
 
 /// The debug data of a GOAWAY frame with ENHANCE_YOUR_CALM.
 fn calm(bytes: &[u8]) -> Option<String> {
-    frames(bytes).into_iter().find_map(|(kind, _, _, payload)| {
-        (kind == GOAWAY && payload[4..8] == [0, 0, 0, 11])
-            .then(|| String::from_utf8(payload[8..].to_vec()).unwrap())
-    })
+    let (_, _, _, payload) = frames(bytes)
+        .into_iter()
+        .find(|(kind, _, _, payload)| *kind == GOAWAY && payload[4..8] == [0, 0, 0, 11])?;
+    Some(String::from_utf8(payload[8..].to_vec()).unwrap())
 }
 
 /// Options with which no second passes for the budgets of frames, so that a flood exceeds them on a slow machine, too.

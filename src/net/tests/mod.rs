@@ -59,7 +59,7 @@ struct Toy {
 impl Service for Toy {
     fn gateway(&self) -> Option<Settings<'_>> {
         let settings = Settings { origins: &self.origins, is_auth_enabled: false };
-        self.has_gateway.get().then_some(settings)
+        if self.has_gateway.get() { Some(settings) } else { None }
     }
 
     fn call(self: &Rc<Self>, call: Call) {

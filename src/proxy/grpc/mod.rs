@@ -77,7 +77,7 @@ impl GrpcProxy {
         let mut listeners = Vec::new();
         for (scope, address, is_encrypted) in self.listeners {
             let bound = net::Bound::bind(address)?;
-            let identity = identity.clone().filter(|_| is_encrypted);
+            let identity = if is_encrypted { identity.clone() } else { None };
             tracing::info!(?scope, %address, is_encrypted, "listening for gRPC proxy client requests");
             listeners
                 .push((bound, net::ListenerOptions { scope, identity, is_tls_optional: false }));

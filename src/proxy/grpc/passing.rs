@@ -27,7 +27,9 @@ pub(super) async fn stream(
         };
     let (requests, responses) = proxy.client.pass_stream(method.path(), metadata);
     let mut passing = Passing { responses, requests: Some(requests) };
-    if let Some(requests) = passing.requests.take_if(|_| !method.streams_requests()) {
+    if !method.streams_requests()
+        && let Some(requests) = passing.requests.take()
+    {
         requests.send(Raw(message));
     }
     let mut drained = pin!(proxy.drained());

@@ -49,6 +49,8 @@ impl Renewals {
 
     pub(super) fn fail(&self, status: &Status) {
         let ids: Vec<i64> = self.waiting.borrow().keys().copied().collect();
-        ids.into_iter().for_each(|id| self.finish(id, &Err(status.clone())));
+        for id in ids {
+            self.finish(id, &Err(status.clone()));
+        }
     }
 }

@@ -189,8 +189,10 @@ impl Decoded {
         let decoded = Self { memory: Arc::clone(memory), bytes };
         if sum > sum_max {
             memory.count_refused();
+            // Dropping `decoded` gives the bytes back.
+            return None;
         }
-        (sum <= sum_max).then_some(decoded)
+        Some(decoded)
     }
 }
 

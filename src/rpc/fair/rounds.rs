@@ -134,7 +134,8 @@ mod tests {
     use super::*;
 
     fn share(user: &str, connection: u64) -> Share {
-        Share { user: (!user.is_empty()).then(|| user.into()), connection }
+        let user = if user.is_empty() { None } else { Some(user.into()) };
+        Share { user, connection }
     }
 
     fn drained(rounds: &mut Rounds<&'static str>) -> Vec<&'static str> {

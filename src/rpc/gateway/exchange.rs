@@ -427,7 +427,10 @@ impl Pieces for Rest {
                 let has_last_line =
                     status.code != Code::Ok && client.exchange.is_stream() && !self.is_cut_off;
                 self.client = None;
-                Poll::Ready(has_last_line.then(|| errors::last_line(&status)))
+                if !has_last_line {
+                    return Poll::Ready(None);
+                }
+                Poll::Ready(Some(errors::last_line(&status)))
             }
         }
     }

@@ -96,7 +96,10 @@ impl Writer {
         let end = end.ok_or(Malformed)?;
         // Skip unknown fields, which a newer etcd behind the proxy may send.
         let Some(field) = object.message.get_field(number) else {
-            return Ok((content.len() >= length).then_some(head_bytes + length));
+            if content.len() < length {
+                return Ok(None);
+            }
+            return Ok(Some(head_bytes + length));
         };
         match field.kind() {
             Kind::Message(message) => {
@@ -135,7 +138,7 @@ impl Writer {
             json.push(b'"');
             self.bytes_end = None;
         }
-        (is_last || taken > 0).then_some(taken)
+        if is_last || taken > 0 { Some(taken) } else { None }
     }
 }
 

@@ -69,7 +69,7 @@ pub fn streams_requests(path: &str) -> bool {
 fn relative(path: &str) -> Option<&str> {
     let relative = PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))?;
     let is_clean = !path.contains("//") && !path.contains("/.");
-    is_clean.then_some(relative)
+    if is_clean { Some(relative) } else { None }
 }
 
 fn find(path: &str) -> Option<&'static Route> {
@@ -136,9 +136,9 @@ fn begin(
 
 /// The value of the gRPC metadata `name`, which HTTP clients send as the header `grpc-metadata-NAME`.
 fn metadata<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> {
-    let mut fields = headers.iter();
     let is_it = |field: &str| field.strip_prefix("grpc-metadata-") == Some(name);
-    fields.find_map(|(field, value)| is_it(field.as_str()).then_some(value))
+    let (_, value) = headers.iter().find(|(field, _)| is_it(field.as_str()))?;
+    Some(value)
 }
 
 /// The credentials of a gateway request: only the auth token in its headers. The client's certificate authenticates no user, as

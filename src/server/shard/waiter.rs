@@ -35,7 +35,7 @@ impl Waiter {
                 v3::answers::answer(&**shard, published, reply, outcome)
             }
             (Self::Write(reply), outcome) => {
-                v3::txn::answer_write(shard, (published, view), reply, outcome)
+                v3::txn::answer_write(shard, published, view, reply, outcome)
             }
             // The outcome is dropped if the client has disconnected.
             (Self::V2(waiting), Ok(Response::V2(outcome))) => drop(waiting.send(Ok(*outcome))),

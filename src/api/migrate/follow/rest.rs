@@ -33,8 +33,10 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Size limit for downloading a second snapshot of etcd 3.4 at the end of a migration, while etcd's writes are stopped. It is the
 /// only way to find changed passwords in that version. With a larger database, passwords are not compared.
 const PASSWORDS_DB_BYTES_MAX: i64 = 64 << 20;
-/// How many copied leases have their TTL checked against etcd's: `[in each periodic poll, in the migration's final poll]`.
-const TTLS_COMPARED: [usize; 2] = [64, 512];
+/// How many copied leases have their TTL checked against etcd's in each periodic poll.
+const TTLS_COMPARED: usize = 64;
+/// How many copied leases have their TTL checked against etcd's in the migration's final poll.
+const TTLS_COMPARED_LAST: usize = 512;
 const LEASES_PER_ENTRY: usize = 10_000;
 
 impl<M: Member> Follower<M> {
@@ -124,7 +126,8 @@ impl<M: Member> Follower<M> {
         let mut checked: BTreeSet<i64> = new.chain(missing).copied().collect();
         let after = (Bound::Excluded(self.checked_lease.get()), Bound::Unbounded);
         let mut in_turn = known.range(after).map(|(&id, _)| id);
-        checked.extend(in_turn.by_ref().take(TTLS_COMPARED[usize::from(is_last)]));
+        let compared = if is_last { TTLS_COMPARED_LAST } else { TTLS_COMPARED };
+        checked.extend(in_turn.by_ref().take(compared));
         // Remember the lease id at which the next poll of etcd continues to check TTLs. After the highest id, wrap around.
         let next = in_turn.next();
         self.checked_lease.set(next.map_or(i64::MIN, |next| next - 1));

@@ -199,7 +199,9 @@ impl Gathering {
             1 => (kv.mod_revision, 0),
             _ => return Err(Interruption::Compacted),
         };
-        self.revisions += usize::from(self.last.1 == 0);
+        if self.last.1 == 0 {
+            self.revisions += 1;
+        }
         self.bytes += kv.key.len() + kv.value.len();
         self.entries.add(Change {
             revision: kv.mod_revision,

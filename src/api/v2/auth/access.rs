@@ -71,10 +71,11 @@ async fn user<N: Tasks>(
 ) -> Option<User> {
     let view = node.published().view.clone();
     let user = node.aside(move || records::user(&view, &name)).await?.0;
-    is_password(node, &user, password).await.then(|| {
-        report_user(request, &user.name);
-        user
-    })
+    if !is_password(node, &user, password).await {
+        return None;
+    }
+    report_user(request, &user.name);
+    Some(user)
 }
 
 /// Whether a request has the rights of root. Always true while v2's authentication is disabled.

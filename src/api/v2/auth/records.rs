@@ -18,7 +18,7 @@ pub(super) const ROLES: &str = "/roles";
 /// The v2 path at which a user or role is stored. `None` if the name is invalid.
 pub(super) fn path(directory: &str, name: &str) -> Option<String> {
     let is_name = !["", ".", ".."].contains(&name) && !name.contains('/');
-    is_name.then(|| format!("{directory}/{name}"))
+    if is_name { Some(format!("{directory}/{name}")) } else { None }
 }
 
 /// The JSON of a stored user or role, and its modified index. `None` if it does not exist.

@@ -31,9 +31,9 @@ const INTERVAL: Duration = Duration::from_millis(100);
 pub(in crate::v3) fn admit_guest<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     let migration = &node.state().migration;
     let is_followed = migration.progress().phase != Some(Phase::Aborted);
-    let Some(client) = migration.client().filter(|_| is_followed && !may_lag(&call)).cloned()
-    else {
-        return serve(node, call);
+    let client = match migration.client() {
+        Some(client) if is_followed && !may_lag(&call) => client.clone(),
+        _ => return serve(node, call),
     };
     let working = Rc::clone(node);
     node.spawn(async move {

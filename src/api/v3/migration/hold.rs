@@ -122,7 +122,8 @@ pub(super) async fn release<N: Log>(node: &Rc<N>) -> Result<i64, Status> {
         }));
     }
     let held = count(&**node).await;
-    if let Some(client) = node.state().migration.client().filter(|_| held > 0)
+    if held > 0
+        && let Some(client) = node.state().migration.client()
         && within(&**node, newest(client, ASK_TIMEOUT)).await.is_ok()
     {
         return Err(refused(&format!(

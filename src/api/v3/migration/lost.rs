@@ -38,7 +38,9 @@ pub(super) async fn finish<N: Log>(
     // Find the leases that still have the placeholder `LEASE_TTL_MAX`: a TTL is copied up to a second after its first key.
     let mut endless_leases = Vec::new();
     node.published().view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
-        endless_leases.extend((lease.ttl == LEASE_TTL_MAX).then_some(id.0));
+        if lease.ttl == LEASE_TTL_MAX {
+            endless_leases.push(id.0);
+        }
     });
     let response = FinishResponse { checks, revision, endless_leases, ..FinishResponse::default() };
     Ok(FinishResponse { raised_revision: raised, ..response })

@@ -22,7 +22,8 @@ pub(super) async fn status<N: Leader>(node: &N) -> StatusResponse {
     }
     let Some(client) = migration.client() else {
         let held_leases = hold::count(node).await;
-        let remains = is_holding.then(|| Remains { held_leases, ..Remains::default() });
+        let remains =
+            if is_holding { Some(Remains { held_leases, ..Remains::default() }) } else { None };
         return StatusResponse { remains, ..without_etcd(node, NO_CLIENT.to_owned()) };
     };
     let remains = async { if is_holding { Some(remains(node, client).await) } else { None } };

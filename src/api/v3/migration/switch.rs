@@ -164,7 +164,8 @@ async fn switch<N: Log + Upkeep>(
     // Verify that etcd's alarms still block its writes: a write after the last copied revision would be missing in this cluster.
     let (raised, takes_writes) = zip(alarms::own(client), alarms::takes_writes(client)).await;
     let raised = raised?.iter().filter(|raised| raised.member_id == alarm).count();
-    if raised != 1 + usize::from(holds_leases) {
+    let expected = if holds_leases { 2 } else { 1 };
+    if raised != expected {
         return Err(refused("somebody has disarmed the alarm that stops etcd"));
     }
     if takes_writes? {

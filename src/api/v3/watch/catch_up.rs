@@ -25,7 +25,8 @@ const LONG_READ_WORK: usize = 32;
 fn read(
     view: &View,
     revisions: std::ops::Range<Revision>,
-    (range, options): (&Range, Options),
+    range: &Range,
+    options: Options,
     sizes: Sizes,
 ) -> (Events, Revision) {
     let mut events = Events::default();
@@ -77,7 +78,7 @@ impl Hub {
             for (next, options, range) in
                 wanted.iter().filter(|(next, ..)| *next >= view.compacted())
             {
-                std::hint::black_box(read(view, *next..end, (range, *options), sizes));
+                std::hint::black_box(read(view, *next..end, range, *options, sizes));
             }
         })
     }
@@ -118,16 +119,16 @@ impl Hub {
             return true;
         }
         let Some(group) = self.groups.get(watcher.group) else { return true };
-        let (events, mut read) = read(view, next..self.next, (&group.range, group.options), sizes);
+        let (events, mut read) = read(view, next..self.next, &group.range, group.options, sizes);
         if read == next && next < self.next.min(view.revision().next()) {
             // Queue a large revision only in an empty outbox: it pins a view of the store while it waits to be sent.
             if !self.streams[stream].outbox.is_empty() {
                 return false;
             }
             let head = WatchResponse { watch_id: id, ..self.response(next) };
-            let fragment_bytes = fragment.then_some(self.fragment_bytes);
-            let watched = (group.range.clone(), group.options);
-            let large = Large::new(view, next, watched, head, fragment_bytes);
+            let fragment_bytes = if fragment { Some(self.fragment_bytes) } else { None };
+            let range = group.range.clone();
+            let large = Large::new(view, next, range, group.options, head, fragment_bytes);
             self.streams[stream].outbox.push_large(large);
             self.streams[stream].wake();
             read = next.next();

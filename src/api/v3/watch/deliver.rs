@@ -120,7 +120,8 @@ impl Hub {
         let mut last = begin;
         let end = view.revision().next();
         let stop = walk_changes(view, Position::first_of(begin), end, |change| {
-            if work >= if change.revision() == last { STEP_BYTES } else { sizes.read } {
+            let work_max = if change.revision() == last { STEP_BYTES } else { sizes.read };
+            if work >= work_max {
                 return ControlFlow::Break(());
             }
             last = change.revision();
@@ -160,7 +161,10 @@ impl Hub {
     fn take_events(&mut self, reading: Reading) -> VecDeque<(u32, Option<EncodedEvents>)> {
         let events = |key: u32| {
             let events = self.groups.get_mut(key)?.events.take()?;
-            Some((key, (!events.has_overflowed).then(|| events.encoded(&self.memory))))
+            if events.has_overflowed {
+                return Some((key, None));
+            }
+            Some((key, Some(events.encoded(&self.memory))))
         };
         reading.changed.into_iter().filter_map(events).collect()
     }
@@ -213,7 +217,7 @@ impl Hub {
     /// watchers catch up from the history instead, from revision `begin`.
     fn queue(&mut self, members: &[Member], events: Option<&EncodedEvents>, begin: Revision) {
         let Some(first) = members.first() else { return };
-        let events = events.filter(|_| !self.is_full(first.stream));
+        let events = if self.is_full(first.stream) { None } else { events };
         let revision = Revision(self.next.0 - 1);
         let stream = &mut self.streams[first.stream];
         let is_long = events.is_some_and(|events| events.len_bytes() >= self.fragment_bytes);

@@ -35,11 +35,12 @@ impl Events {
     ) -> Option<usize> {
         EventField::with(view, change, options.prev_kv, |event| {
             let bytes = event.bytes();
-            (self.bytes.len() + bytes <= bytes_max).then(|| {
-                event.encode(&mut self.bytes);
-                self.ends.push(self.bytes.len());
-                bytes
-            })
+            if self.bytes.len() + bytes > bytes_max {
+                return None;
+            }
+            event.encode(&mut self.bytes);
+            self.ends.push(self.bytes.len());
+            Some(bytes)
         })
     }
 

@@ -42,7 +42,11 @@ impl<T: Copy + Ord> Few<T> {
     pub(super) fn next(&self, last: Option<T>, count: usize, found: &mut Vec<T>) {
         match self {
             Self::None => {}
-            Self::One(only) => found.extend(Some(*only).filter(|only| Some(*only) > last)),
+            Self::One(only) => {
+                if Some(*only) > last {
+                    found.push(*only);
+                }
+            }
             Self::Many(values) => {
                 let begin = last.map_or(Unbounded, Excluded);
                 found.extend(values.range((begin, Unbounded)).take(count));

@@ -73,8 +73,15 @@ pub struct Hub {
     /// The header template for all watch responses. Each response sets the revision itself.
     pub(super) header: ResponseHeader,
     events_sent: u64,
-    /// Auth's enabled flag and revision at the last check of the watchers' permissions. A change triggers another check.
-    auth: (bool, u64),
+    /// What the watchers' permissions were last checked against. A change triggers another check.
+    checked_auth: AuthStamp,
+}
+
+/// A state of the users and roles.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct AuthStamp {
+    is_enabled: bool,
+    revision: u64,
 }
 
 impl Hub {
@@ -94,7 +101,7 @@ impl Hub {
             memory: Arc::default(),
             header: ResponseHeader::default(),
             events_sent: 0,
-            auth: (false, 0),
+            checked_auth: AuthStamp::default(),
         }
     }
 
@@ -156,7 +163,9 @@ impl Hub {
     }
 
     pub fn wake_all(&mut self) {
-        self.streams.iter_mut().for_each(|(_, stream)| stream.wake());
+        for (_, stream) in &mut self.streams {
+            stream.wake();
+        }
     }
 
     /// Takes the next queued responses of a watch stream, to be sent to its client. `None` if its outbox is empty.
@@ -351,8 +360,10 @@ impl Hub {
     /// If users or roles have changed, ends the watchers whose user may no longer read their range.
     pub(super) fn end_forbidden(&mut self, view: &View) {
         let auth = view.auth();
-        let now = (auth.is_enabled(), auth.revision());
-        if std::mem::replace(&mut self.auth, now) == now || !auth.is_enabled() {
+        let stamp = AuthStamp { is_enabled: auth.is_enabled(), revision: auth.revision() };
+        let has_changed = stamp != self.checked_auth;
+        self.checked_auth = stamp;
+        if !has_changed || !stamp.is_enabled {
             return;
         }
         let mut forbidden = Vec::new();
@@ -370,8 +381,9 @@ impl Hub {
                         auth.check_range(caller.as_ref(), &range.key, &range.range_end())
                     }
                 };
-                let member = Member { stream, id: *id };
-                forbidden.extend(permitted.err().map(|rejected| (member, rejected)));
+                if let Err(rejected) = permitted {
+                    forbidden.push((Member { stream, id: *id }, rejected));
+                }
             }
         }
         for (member, rejected) in forbidden {

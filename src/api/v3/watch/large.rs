@@ -52,7 +52,8 @@ impl Large {
     pub(super) fn new(
         view: &View,
         revision: Revision,
-        (range, options): (Range, Options),
+        range: Range,
+        options: Options,
         head: WatchResponse,
         fragment_bytes: Option<usize>,
     ) -> Self {

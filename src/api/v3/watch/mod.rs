@@ -66,8 +66,8 @@ pub fn watch<N: Leader + Watching>(
         let passes = async {
             loop {
                 let next = poll_fn(|context| {
-                    let catching_up = (&mut prefetch, &mut turn);
-                    pass(&watching, key, &mut *stream, &mut requests, catching_up, context)
+                    let stream = &mut *stream;
+                    pass(&watching, key, stream, &mut requests, &mut prefetch, &mut turn, context)
                 });
                 let sent = match next.await {
                     Ok(it) => large::send(&*watching, key, it, &mut *stream, &turn.share).await,
@@ -142,7 +142,11 @@ impl Turn {
 
 /// Polls the future in `wait`, if any, and removes it once it is ready. True if no future is left.
 fn poll_done(wait: &mut Option<BoxedLocal<()>>, context: &mut Context<'_>) -> bool {
-    wait.take_if(|wait| wait.as_mut().poll(context).is_ready());
+    if let Some(future) = wait
+        && future.as_mut().poll(context).is_ready()
+    {
+        *wait = None;
+    }
     wait.is_none()
 }
 
@@ -163,7 +167,8 @@ fn pass<N: Tasks + Watching>(
     key: usize,
     stream: &mut dyn ReplyStream,
     requests: &mut Requests,
-    (prefetch, turn): (&mut Prefetch, &mut Turn),
+    prefetch: &mut Prefetch,
+    turn: &mut Turn,
     context: &mut Context<'_>,
 ) -> Poll<Result<Box<Large>, End>> {
     if node.is_draining() {
@@ -299,7 +304,7 @@ fn watcher<N: Tasks>(
     match permitted {
         Ok(()) => Ok(caller.map(|Caller { user, .. }| {
             let has_token = credentials.token.is_some();
-            let proven = auth.user(&user).filter(|_| has_token);
+            let proven = if has_token { auth.user(&user) } else { None };
             Owner { password_hash: proven.map(|user| user.password_hash().clone()), user }
         })),
         Err(rejected) => {

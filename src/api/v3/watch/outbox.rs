@@ -222,7 +222,7 @@ impl Outbox {
                 break;
             }
         }
-        (!frames.is_empty()).then_some((Output::Short(frames), events))
+        if frames.is_empty() { None } else { Some((Output::Short(frames), events)) }
     }
 
     /// Removes the outbox's first item, unless it is a batch of events that some of its watchers have not been sent yet.

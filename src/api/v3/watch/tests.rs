@@ -360,7 +360,9 @@ fn large_responses_are_fragmented_on_request() {
 fn stored_events(view: &View, start: i64, prefix: &str) -> Vec<Event> {
     let mut events = Vec::new();
     for_each_change(view, Revision(start)..view.revision().next(), usize::MAX, |change| {
-        events.extend(change.key.starts_with(prefix.as_bytes()).then(|| event(view, change, true)));
+        if change.key.starts_with(prefix.as_bytes()) {
+            events.push(event(view, change, true));
+        }
         0
     });
     events

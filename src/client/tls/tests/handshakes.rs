@@ -204,7 +204,8 @@ fn clients_obey_the_constraints_of_a_trusted_certificate() {
     ] {
         let trusted = certificate("trusted", None, |params| {
             params.is_ca = is_ca;
-            (params.key_usages, params.extended_key_usages) = (vec![usage], vec![purpose]);
+            params.key_usages = vec![usage];
+            params.extended_key_usages = vec![purpose];
         });
         let between = certificate("between", Some(&trusted), |params| params.is_ca = CA);
         let mut own = certificate("own", Some(&between), |_| ());
@@ -212,7 +213,8 @@ fn clients_obey_the_constraints_of_a_trusted_certificate() {
         let server = Settings { trusted_ca_file: None, ..files.settings("own", &own) };
         let trusted_ca_file = Some(files.file("trusted.pem", &trusted.certificate));
         let client = Settings { trusted_ca_file, ..Settings::default() };
-        let [server, client] = [server, client].map(|side| Identity::load(&side).unwrap());
+        let server = Identity::load(&server).unwrap();
+        let client = Identity::load(&client).unwrap();
         let error = connect(server.server(), client.client()).1.err();
         let error = error.map(|error| error.to_string()).unwrap_or_default();
         assert!(error.contains(expected) && error.is_empty() == expected.is_empty(), "{error}");

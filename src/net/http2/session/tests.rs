@@ -487,7 +487,8 @@ fn counters_are_right_after_random_frames() {
                 }
             }
             let handed: Vec<usize> = (session.streams.iter())
-                .filter_map(|(key, stream)| stream.call.handed.then_some(key))
+                .filter(|(_, stream)| stream.call.handed)
+                .map(|(key, _)| key)
                 .collect();
             if random.bool()
                 && let Some(key) = random.choice(&handed)

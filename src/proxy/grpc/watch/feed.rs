@@ -158,7 +158,7 @@ impl Feed {
         Feed {
             topic,
             state: State::Opening,
-            begin: (start > 0).then_some(start),
+            begin: if start > 0 { Some(start) } else { None },
             next: start,
             is_confirmed: false,
             caught_up_after: i64::MAX,

@@ -149,7 +149,8 @@ impl Hub {
         });
         self.upstreams[upstream].streams += 1;
         let stream = self.streams.insert(Stream { upstream, needs_leader, ..Stream::default() });
-        (stream, known.is_none().then_some(upstream))
+        let to_open = if known.is_none() { Some(upstream) } else { None };
+        (stream, to_open)
     }
 
     pub fn close(&mut self, stream: usize) {
@@ -435,8 +436,11 @@ impl Hub {
         let Some(upstream) = upstream.and_then(|key| self.upstreams.get_mut(key)) else { return };
         match feed.state {
             State::Opening => {
-                let waiting = upstream.creating.iter_mut().filter(|feed| **feed == Some(place));
-                waiting.for_each(|feed| *feed = None);
+                for creating in &mut upstream.creating {
+                    if *creating == Some(place) {
+                        *creating = None;
+                    }
+                }
             }
             State::Open(watch_id) => {
                 upstream.open.remove(&watch_id);

@@ -138,11 +138,13 @@ fn seen(hub: &mut Hub, stream: usize) -> Vec<i64> {
 fn fragments_of_the_cluster_are_joined_and_divided_as_each_client_wants() {
     let mut hub = Hub::default();
     let mut cluster = Cluster { revision: 7, ..Cluster::default() };
-    let [whole, divided] = [false, true].map(|fragment| {
+    let mut watch = |fragment| {
         let stream = hub.open(Identity::Guest, false).0;
         hub.create(stream, &WatchCreateRequest { fragment, ..request(0) });
         stream
-    });
+    };
+    let whole = watch(false);
+    let divided = watch(true);
     cluster.settle(&mut hub);
     let fragment = |cluster: &Cluster, fragment| {
         let watch_id = cluster.id_next;

@@ -37,8 +37,11 @@ impl Hub {
         for feed in feeds {
             self.reopen(feed);
         }
-        let of_upstream = self.streams.iter_mut().filter(|(_, stream)| stream.upstream == key);
-        of_upstream.for_each(|(_, stream)| stream.wants_progress = false);
+        for (_, stream) in &mut self.streams {
+            if stream.upstream == key {
+                stream.wants_progress = false;
+            }
+        }
     }
 
     /// Whether the oldest unanswered create request on a stream to the cluster resumes a watch that was confirmed before.

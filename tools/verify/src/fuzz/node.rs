@@ -303,7 +303,7 @@ impl Log for Member {
         let outcome = outcome.expect("a request has one outcome");
         let published = self.published();
         let own = self.own.upgrade().expect("the member is in an Rc");
-        v3::txn::answer_write(&own, (&published, &published.view), reply, outcome);
+        v3::txn::answer_write(&own, &published, &published.view, reply, outcome);
     }
 
     fn propose_v2(&self, request: store::v2::V2Request) -> oneshot::Receiver<V2Response> {
