@@ -61,6 +61,7 @@ use tokio::runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::LocalSet;
 use tonic::{Status, Streaming};
+use urd_base::ids::LeaseId;
 use urd_base::url::Url;
 use urd_proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -194,7 +195,10 @@ impl Client {
 
     /// The granted and the remaining TTL of each lease, in the order of `ids`. The granted TTL is 0 if the lease does not exist.
     /// Dropping the future cancels the requests that are not sent yet.
-    pub async fn lease_times(&self, ids: Vec<i64>) -> Result<Vec<LeaseTimeToLiveResponse>, Status> {
+    pub async fn lease_times(
+        &self,
+        ids: Vec<LeaseId>,
+    ) -> Result<Vec<LeaseTimeToLiveResponse>, Status> {
         let ask = async |endpoints: Rc<Endpoints>, id| {
             let request = LeaseTimeToLiveRequest { id, keys: false };
             endpoints.unary(CALL_TIMEOUT, "/etcdserverpb.Lease/LeaseTimeToLive", request).await
@@ -202,7 +206,8 @@ impl Client {
         self.run_while_wanted(async move |endpoints: Rc<Endpoints>| {
             let mut found = Vec::with_capacity(ids.len());
             for ids in ids.chunks(LEASE_REQUESTS_MAX) {
-                let start = |&id: &i64| tokio::task::spawn_local(ask(Rc::clone(&endpoints), id));
+                let start =
+                    |id: &LeaseId| tokio::task::spawn_local(ask(Rc::clone(&endpoints), id.0));
                 for task in ids.iter().map(start).collect::<Vec<_>>() {
                     found.push(task.await.map_err(|_| ended())??);
                 }

@@ -55,7 +55,7 @@ pub struct Progress {
     /// The migration's phase. `None`: there is no migration, and the cluster accepts writes.
     pub phase: Option<Phase>,
     /// The revision of this member's newest published view. It is updated only during a migration.
-    pub revision: i64,
+    pub revision: Revision,
     /// During the switch from etcd to this cluster: whether the copied compactions, leases and users match etcd's.
     pub is_settled: bool,
 }
@@ -157,7 +157,7 @@ impl Migration {
             None => None,
         };
         let is_settled = view.mirror().is_some_and(|mirror| mirror.is_settled);
-        let next = Progress { phase, revision: view.revision().0, is_settled };
+        let next = Progress { phase, revision: view.revision(), is_settled };
         if matches!(phase, Some(Phase::Following | Phase::Switching)) {
             self.has_copied.store(true, Relaxed);
         }

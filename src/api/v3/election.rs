@@ -9,6 +9,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures_lite::future::or;
 use urd_base::error::Unavailable;
+use urd_base::ids::{LeaseId, Revision};
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::{
@@ -69,7 +70,7 @@ async fn campaign<N: Node>(
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     let CampaignRequest { name, lease, value } = decode(message)?;
-    let entry = QueueKey::create(agent, &name, lease, value.clone()).await?;
+    let entry = QueueKey::create(agent, &name, LeaseId(lease), value.clone()).await?;
     // As in etcd, a repeated campaign with the same lease updates the candidate's value at once, even before it is elected.
     if entry.value.as_ref().is_some_and(|former| *former != value)
         && let Err(status) = put(agent, &entry.key, entry.revision, entry.lease.id, value).await
@@ -80,7 +81,7 @@ async fn campaign<N: Node>(
     // Fail if the candidate's key was deleted while it waited. etcd lacks this check, and may elect two leaders.
     let entry = entry.wait_until_first(agent, reply).await?.ok_or_else(not_leader)?;
     let QueueKey { key, lease, revision, entered, .. } = entry;
-    let leader = LeaderKey { name, key, rev: revision, lease: lease.id };
+    let leader = LeaderKey { name, key, rev: revision.0, lease: lease.id.0 };
     Ok(Encoded::new(&CampaignResponse { header: entered, leader: Some(leader) }))
 }
 
@@ -88,11 +89,11 @@ async fn campaign<N: Node>(
 async fn put<N: Node>(
     agent: &Agent<N>,
     key: &Bytes,
-    revision: i64,
-    lease: i64,
+    revision: Revision,
+    lease: LeaseId,
     value: Bytes,
 ) -> Result<Option<ResponseHeader>, Status> {
-    let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
+    let put = PutRequest { key: key.clone(), value, lease: lease.0, ..PutRequest::default() };
     let request = TxnRequest {
         compare: vec![is_created_at(key, revision)],
         success: vec![operation(Request::RequestPut(put))],
@@ -110,8 +111,8 @@ fn named(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
 async fn proclaim<N: Node>(agent: &Agent<N>, message: &Bytes) -> Result<Encoded, Status> {
     let ProclaimRequest { leader, value } = decode(message)?;
     let leader = named(leader)?;
-    let lease = Lease::of(agent, leader.lease).await?;
-    match put(agent, &leader.key, leader.rev, lease.id, value).await {
+    let lease = Lease::of(agent, LeaseId(leader.lease)).await?;
+    match put(agent, &leader.key, Revision(leader.rev), lease.id, value).await {
         Ok(header) => Ok(Encoded::new(&ProclaimResponse { header })),
         Err(status) => {
             lease.revoke_if_new(agent).await;
@@ -124,7 +125,7 @@ async fn proclaim<N: Node>(agent: &Agent<N>, message: &Bytes) -> Result<Encoded,
 async fn resign<N: Node>(agent: &Agent<N>, message: &Bytes) -> Result<Encoded, Status> {
     let ResignRequest { leader } = decode(message)?;
     let LeaderKey { key, rev, .. } = named(leader)?;
-    let answer: TxnResponse = agent.call(Method::Txn, &deletion(&key, rev)).await?;
+    let answer: TxnResponse = agent.call(Method::Txn, &deletion(&key, Revision(rev))).await?;
     Ok(Encoded::new(&ResignResponse { header: answer.header }))
 }
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures_lite::FutureExt;
+use urd_base::ids::Revision;
 use urd_base::limits;
 use urd_proto::etcdserverpb::ResponseHeader;
 use urd_rpc::fair::{Credit, Held, Share};
@@ -42,7 +43,7 @@ enum Unsent {
 }
 
 impl Unsent {
-    fn status(self, origin: Origin, revision: i64) -> Status {
+    fn status(self, origin: Origin, revision: Revision) -> Status {
         let max = limits::RESPONSE_BYTES_MAX;
         let text = match (self, origin) {
             (Self::Cancelled, _) => return CANCELLED,
@@ -78,9 +79,10 @@ pub(super) fn answer<N: Tasks>(
     let share = reply.share();
     let working = Rc::clone(node);
     let begun = Instant::now();
+    let revision = Revision(header.revision);
     let mut held = Held::until_the_end(Arc::clone(node.state().turns.memory()));
     if !held.try_set(read.held_bytes()) {
-        return reply.fail(Unsent::NoMemory.status(origin, header.revision));
+        return reply.fail(Unsent::NoMemory.status(origin, revision));
     }
     node.spawn(async move {
         let (read, measured) = measure(&*working, read, &mut held, &*reply, &share).await;
@@ -89,7 +91,7 @@ pub(super) fn answer<N: Tasks>(
             // Free the failed read's memory before the error is sent: the client may retry with a smaller request at once.
             discard(&*working, read, held_bytes).await;
             drop(held);
-            return reply.fail(unsent.status(origin, header.revision));
+            return reply.fail(unsent.status(origin, revision));
         }
         // Stop timing the call for the slow-call log now: the time to send the response depends on the client.
         let took = Some(begun.elapsed());

@@ -1,6 +1,7 @@
 //! `v3lockpb.Lock`: locks for clients that cannot use a [queue](super::queue) directly.
 
 use bytes::Bytes;
+use urd_base::ids::LeaseId;
 use urd_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
 use urd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use urd_rpc::encoded::Encoded;
@@ -20,7 +21,7 @@ pub(super) async fn lock<N: Node>(
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     let LockRequest { name, lease } = decode(message)?;
-    let entry = QueueKey::create(agent, &name, lease, Bytes::new()).await?;
+    let entry = QueueKey::create(agent, &name, LeaseId(lease), Bytes::new()).await?;
     let expired = || Status::new(Code::Unknown, "mutex: session is expired");
     let first = entry.wait_until_first(agent, reply).await?.ok_or_else(expired)?;
     Ok(Encoded::new(&LockResponse { header: first.header, key: first.key }))

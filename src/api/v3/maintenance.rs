@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use urd_base::error::Unavailable;
 use urd_base::history::History;
-use urd_base::ids::MemberId;
+use urd_base::ids::{MemberId, Revision};
 use urd_base::limits;
 use urd_base::version::ETCD_VERSION;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -194,6 +194,7 @@ async fn hash_kv<N: Upkeep>(
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     let HashKvRequest { revision } = decode(message)?;
+    let revision = Revision(revision);
     let hash = unless_cancelled(reply, hash_history(node, &reply.share(), revision)).await?;
     Ok(Encoded::new(&hash))
 }
@@ -203,14 +204,14 @@ async fn hash_kv<N: Upkeep>(
 pub(super) async fn hash_history<N: Upkeep>(
     node: &N,
     share: &Share,
-    revision: i64,
+    revision: Revision,
 ) -> Result<HashKvResponse, Status> {
     let published = node.published();
     let start = Instant::now();
-    let hash = match node.compaction_hash(revision) {
+    let hash = match node.compaction_hash(revision.0) {
         Some(hash) => hash,
         None => {
-            let mut scan = HashScan::new(published.view.clone(), revision)?;
+            let mut scan = HashScan::new(published.view.clone(), revision.0)?;
             in_slices(node, share, move || scan.step(limits::HASH_SLICE_BYTES)).await
         }
     };

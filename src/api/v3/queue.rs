@@ -7,6 +7,7 @@
 //! remove that lease, and while authentication is enabled not even the key.
 
 use bytes::Bytes;
+use urd_base::ids::{LeaseId, Revision};
 use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use urd_proto::etcdserverpb::request_op::Request;
@@ -30,26 +31,26 @@ const LEASE_TTL: i64 = 60;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lease {
-    pub(super) id: i64,
+    pub(super) id: LeaseId,
     /// The server has granted the lease, because the lock or election request named none.
     is_new: bool,
 }
 
 impl Lease {
     /// The lease for a lock or election request: the one with `id`, or a newly granted one if `id` is 0.
-    pub(super) async fn of<N: Node>(agent: &Agent<N>, id: i64) -> Result<Self, Status> {
-        if id != 0 {
+    pub(super) async fn of<N: Node>(agent: &Agent<N>, id: LeaseId) -> Result<Self, Status> {
+        if id != LeaseId(0) {
             return Ok(Self { id, is_new: false });
         }
         let request = LeaseGrantRequest { ttl: LEASE_TTL, id: 0 };
         let granted: LeaseGrantResponse = agent.call(Method::LeaseGrant, &request).await?;
-        Ok(Self { id: granted.id, is_new: true })
+        Ok(Self { id: LeaseId(granted.id), is_new: true })
     }
 
     /// Revokes the lease if the server has granted it for this lock or election call. That also removes its keys.
     pub(super) async fn revoke_if_new<N: Node>(self, agent: &Agent<N>) {
         if self.is_new {
-            agent.remove(Method::LeaseRevoke, &LeaseRevokeRequest { id: self.id }).await;
+            agent.remove(Method::LeaseRevoke, &LeaseRevokeRequest { id: self.id.0 }).await;
         }
     }
 }
@@ -61,7 +62,7 @@ pub(super) struct QueueKey {
     pub(super) key: Bytes,
     pub(super) lease: Lease,
     /// The `create_revision` of the caller's key, which is its position in the lock's or election's queue.
-    pub(super) revision: i64,
+    pub(super) revision: Revision,
     /// Response header of the transaction that created the caller's key for the lock or election, or found that it exists.
     pub(super) entered: Option<ResponseHeader>,
     /// The header of the last response that showed the caller's lock or election key to exist.
@@ -77,7 +78,7 @@ impl QueueKey {
     pub(super) async fn create<N: Node>(
         agent: &Agent<N>,
         name: &[u8],
-        lease: i64,
+        lease: LeaseId,
         value: Bytes,
     ) -> Result<Self, Status> {
         let lease = Lease::of(agent, lease).await?;
@@ -121,12 +122,13 @@ impl QueueKey {
         value: Bytes,
     ) -> Result<Self, Status> {
         let prefix = prefix_of(name);
-        let key: Bytes = [&prefix[..], format!("{:x}", lease.id).as_bytes()].concat().into();
-        let put = PutRequest { key: key.clone(), value, lease: lease.id, ..PutRequest::default() };
+        let key: Bytes = [&prefix[..], format!("{:x}", lease.id.0).as_bytes()].concat().into();
+        let put =
+            PutRequest { key: key.clone(), value, lease: lease.id.0, ..PutRequest::default() };
         let get = RangeRequest { key: key.clone(), ..RangeRequest::default() };
         let first = || operation(Request::RequestRange(first_in(&prefix)));
         let request = TxnRequest {
-            compare: vec![is_created_at(&key, 0)],
+            compare: vec![is_created_at(&key, Revision(0))],
             success: vec![operation(Request::RequestPut(put)), first()],
             failure: vec![operation(Request::RequestRange(get)), first()],
         };
@@ -138,7 +140,7 @@ impl QueueKey {
         let own: Option<KeyValue> = found.next().flatten();
         let first = found.next().flatten();
         let new_revision = answer.header.as_ref().map_or(0, |header| header.revision);
-        let revision = own.as_ref().map_or(new_revision, |own| own.create_revision);
+        let revision = Revision(own.as_ref().map_or(new_revision, |own| own.create_revision));
         Ok(Self {
             prefix,
             key,
@@ -147,7 +149,7 @@ impl QueueKey {
             entered: answer.header,
             header: answer.header,
             value: own.map(|own| own.value),
-            is_first: first.is_none_or(|first| first.create_revision == revision),
+            is_first: first.is_none_or(|first| first.create_revision == revision.0),
         })
     }
 
@@ -155,19 +157,19 @@ impl QueueKey {
     async fn wait<N: Node>(&self, agent: &Agent<N>) -> Result<Option<ResponseHeader>, Status> {
         let before = RangeRequest {
             sort_order: SortOrder::Descend.into(),
-            max_create_revision: self.revision - 1,
+            max_create_revision: self.revision.0 - 1,
             keys_only: true,
             ..first_in(&self.prefix)
         };
         loop {
             let answer: RangeResponse = agent.call(Method::Range, &before).await?;
             let Some(other) = answer.kvs.into_iter().next() else { break };
-            let revision = answer.header.map_or(0, |header| header.revision);
-            wait_for_deletion(agent, other.key, revision + 1).await?;
+            let revision = Revision(answer.header.map_or(0, |header| header.revision));
+            wait_for_deletion(agent, other.key, revision.next()).await?;
         }
         let own = RangeRequest { key: self.key.clone(), ..RangeRequest::default() };
         let own: RangeResponse = agent.call(Method::Range, &own).await?;
-        let is_there = own.kvs.first().is_some_and(|own| own.create_revision == self.revision);
+        let is_there = own.kvs.first().is_some_and(|own| own.create_revision == self.revision.0);
         if is_there { Ok(own.header) } else { Ok(None) }
     }
 
@@ -181,10 +183,14 @@ impl QueueKey {
 }
 
 /// Watches `key` until it is deleted at revision `from` or later, or until a compaction ends the watch.
-async fn wait_for_deletion<N: Node>(agent: &Agent<N>, key: Bytes, from: i64) -> Result<(), Status> {
+async fn wait_for_deletion<N: Node>(
+    agent: &Agent<N>,
+    key: Bytes,
+    from: Revision,
+) -> Result<(), Status> {
     let mut watching = agent.watch(WatchCreateRequest {
         key,
-        start_revision: from,
+        start_revision: from.0,
         filters: vec![FilterType::Noput.into()],
         ..WatchCreateRequest::default()
     });
@@ -220,7 +226,7 @@ pub(super) fn end_of(prefix: &[u8]) -> Bytes {
 }
 
 /// A transaction that deletes a key if it was created at `revision`.
-pub(super) fn deletion(key: &Bytes, revision: i64) -> TxnRequest {
+pub(super) fn deletion(key: &Bytes, revision: Revision) -> TxnRequest {
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
     TxnRequest {
         compare: vec![is_created_at(key, revision)],
@@ -230,13 +236,13 @@ pub(super) fn deletion(key: &Bytes, revision: i64) -> TxnRequest {
 }
 
 /// A compare that holds if a key was created at `revision`, or with revision 0 if the key does not exist.
-pub(super) fn is_created_at(key: &Bytes, revision: i64) -> Compare {
+pub(super) fn is_created_at(key: &Bytes, revision: Revision) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Create.into(),
         key: key.clone(),
         range_end: Bytes::new(),
-        target_union: Some(TargetUnion::CreateRevision(revision)),
+        target_union: Some(TargetUnion::CreateRevision(revision.0)),
     }
 }
 

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 use prost::encoding::decode_varint;
+use urd_base::ids::Revision;
 use urd_proto::authpb::permission;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request as Operation;
@@ -234,8 +235,9 @@ fn header(response: &[u8]) -> Option<(pb::ResponseHeader, &[u8])> {
 }
 
 /// The revision in the header of an encoded response. `None` if it has no valid header.
-pub(super) fn revision(response: &[u8]) -> Option<i64> {
-    Some(header(response)?.0.revision)
+pub(super) fn revision(response: &[u8]) -> Option<Revision> {
+    let (header, _) = header(response)?;
+    Some(Revision(header.revision))
 }
 
 /// Decodes protobuf field 2 of a response as a varint: `deleted`, a lease's `ID`, or `succeeded`. `None` if it is absent or 0.

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use urd_api::node::after;
 use urd_api::v3::requests::decode;
 use urd_base::error::Unavailable;
+use urd_base::ids::LeaseId;
 use urd_client::{Metadata, Raw, Responses};
 use urd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use urd_rpc::{Code, Method, ReplyStream, Status};
@@ -75,7 +76,7 @@ impl Client<'_> {
                 match stream.poll_request(context) {
                     Poll::Ready(Some(message)) => match message.and_then(|it| decode(&it)) {
                         Ok(LeaseKeepAliveRequest { id }) => {
-                            self.under_way.push_back(self.renewals.renew(id))
+                            self.under_way.push_back(self.renewals.renew(LeaseId(id)))
                         }
                         Err(status) => return Poll::Ready(Some(status)),
                     },
@@ -113,7 +114,7 @@ async fn keep_upstream(proxy: Rc<Proxy>, token: Option<Bytes>, renewals: Rc<Rene
         renewals.unsent.replace(renewals.waiting.borrow().keys().copied().collect());
         let end = loop {
             while let Some(id) = renewals.unsent.borrow_mut().pop_front() {
-                let request = LeaseKeepAliveRequest { id };
+                let request = LeaseKeepAliveRequest { id: id.0 };
                 requests.send(Raw(request.encode_to_vec().into()));
             }
             match poll_fn(|context| poll_cluster(&renewals, &mut responses, context)).await {
@@ -142,7 +143,7 @@ async fn keep_upstream(proxy: Rc<Proxy>, token: Option<Bytes>, renewals: Rc<Rene
 
 enum Next {
     Request,
-    Response(i64, Bytes),
+    Response(LeaseId, Bytes),
     End(Status),
     /// No client needs the shared keep-alive stream to the cluster any more.
     Unused,
@@ -162,7 +163,7 @@ fn poll_cluster(
     }
     responses.poll_next(context).map(|response| match response {
         Some(Ok(Raw(message))) => match LeaseKeepAliveResponse::decode(message.clone()) {
-            Ok(response) => Next::Response(response.id, message),
+            Ok(response) => Next::Response(LeaseId(response.id), message),
             Err(error) => Next::End(Status::new(Code::Internal, error.to_string())),
         },
         Some(Err(status)) => Next::End(Status::from(&status)),

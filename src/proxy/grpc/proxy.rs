@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use prost::Message;
+use urd_base::ids::Revision;
 use urd_client::{Client, Metadata};
 use urd_proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use urd_rpc::cors::Origins;
@@ -145,10 +146,10 @@ impl Drop for Written<'_> {
 }
 
 /// The revision in the header of an encoded response. `None` if the first field is not a `ResponseHeader`.
-fn revision(response: &Bytes) -> Option<i64> {
+fn revision(response: &Bytes) -> Option<Revision> {
     let rest = response.strip_prefix(&[0x0a])?;
     let header = ResponseHeader::decode_length_delimited(rest).ok()?;
-    Some(header.revision)
+    Some(Revision(header.revision))
 }
 
 /// Turns an encoded range request into a linearizable one.

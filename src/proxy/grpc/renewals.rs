@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use urd_base::ids::LeaseId;
 use urd_rpc::Status;
 use urd_rpc::waker::WakerSlot;
 
@@ -15,16 +16,16 @@ pub(super) type Renewed = Result<Bytes, Status>;
 #[derive(Default)]
 pub(super) struct Renewals {
     /// The clients that wait for a keep-alive response, by lease id.
-    pub(super) waiting: RefCell<BTreeMap<i64, Vec<oneshot::Sender<Renewed>>>>,
+    pub(super) waiting: RefCell<BTreeMap<LeaseId, Vec<oneshot::Sender<Renewed>>>>,
     /// Ids of the leases whose keep-alive requests the proxy has not sent to the cluster yet.
-    pub(super) unsent: RefCell<VecDeque<i64>>,
+    pub(super) unsent: RefCell<VecDeque<LeaseId>>,
     pub(super) streams: Cell<usize>,
     /// Wakes the task that sends keep-alives to the cluster.
     pub(super) waker: RefCell<WakerSlot>,
 }
 
 impl Renewals {
-    pub(super) fn renew(&self, id: i64) -> oneshot::Receiver<Renewed> {
+    pub(super) fn renew(&self, id: LeaseId) -> oneshot::Receiver<Renewed> {
         let (sender, receiver) = oneshot::channel();
         let mut waiting = self.waiting.borrow_mut();
         let others = waiting.entry(id).or_default();
@@ -40,7 +41,7 @@ impl Renewals {
         self.waker.borrow_mut().wake();
     }
 
-    pub(super) fn finish(&self, id: i64, renewed: &Renewed) {
+    pub(super) fn finish(&self, id: LeaseId, renewed: &Renewed) {
         for sender in self.waiting.borrow_mut().remove(&id).unwrap_or_default() {
             // Ignore a failed send: the client that waited for this keep-alive response has disconnected.
             sender.send(renewed.clone()).ok();
@@ -48,7 +49,7 @@ impl Renewals {
     }
 
     pub(super) fn fail(&self, status: &Status) {
-        let ids: Vec<i64> = self.waiting.borrow().keys().copied().collect();
+        let ids: Vec<LeaseId> = self.waiting.borrow().keys().copied().collect();
         for id in ids {
             self.finish(id, &Err(status.clone()));
         }

@@ -109,8 +109,8 @@ impl<M: Member> Follower<M> {
             proposals.add(Step::Leases(Leases { set, gone })).await?;
         }
         if let Some(changes) = database.bucket(buckets::KEY.as_bytes())? {
-            let mut entries = Entries::new(after);
-            entries.raise_source_revision(snapshot.revision);
+            let mut entries = Entries::new(Revision(after));
+            entries.raise_source_revision(position.revision);
             let mut first = Vec::new();
             ChangeKey { main: after + 1, sub: 0, is_deletion: false }.encode(&mut first);
             for record in changes.entries_from(&first) {

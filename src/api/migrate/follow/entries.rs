@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use prost::Message;
+use urd_base::ids::Revision;
 use urd_base::limits::REQUEST_BYTES_MAX;
 use urd_store::mirror::{Change, Changes};
 
@@ -19,11 +20,11 @@ const CHANGE_BYTES_MAX: usize = REQUEST_BYTES_MAX - 256;
 
 #[derive(Debug, Default)]
 pub struct Entries {
-    after: i64,
+    after: Revision,
     /// etcd's revision of the newest key change that was added for copying.
-    last: i64,
+    last: Revision,
     /// The newest revision that etcd has reported.
-    source_revision: i64,
+    source_revision: Revision,
     changes: Vec<Change>,
     bytes: usize,
     /// Number and bytes of the buffered key changes, without those of the newest revision, which may be incomplete.
@@ -35,19 +36,20 @@ pub struct Entries {
 
 impl Entries {
     /// Creates an empty buffer that groups etcd's key changes after revision `after` into raft entries.
-    pub fn new(after: i64) -> Self {
+    pub fn new(after: Revision) -> Self {
         Self { after, last: after, source_revision: after, ..Self::default() }
     }
 
     /// Records `revision` as etcd's newest, unless a later one is known.
-    pub fn raise_source_revision(&mut self, revision: i64) {
+    pub fn raise_source_revision(&mut self, revision: Revision) {
         self.source_revision = self.source_revision.max(revision);
     }
 
     /// Buffers a key change copied from etcd, and finishes raft entries as they fill up. Changes must come in revision order.
     pub fn add(&mut self, change: Change) {
         let bytes = change.key.len() + change.value.len() + CHANGE_BYTES;
-        if self.last != change.revision {
+        let revision = Revision(change.revision);
+        if self.last != revision {
             if self.part > 0 || bytes > CHANGE_BYTES_MAX {
                 // End the entry: a revision that is split must not share an entry with another revision.
                 self.end();
@@ -65,7 +67,7 @@ impl Entries {
         if self.bytes + bytes > PART_BYTES && !self.changes.is_empty() {
             self.make(true);
         }
-        self.last = change.revision;
+        self.last = revision;
         if bytes > CHANGE_BYTES_MAX {
             return self.add_pieces(change);
         }
@@ -100,10 +102,10 @@ impl Entries {
         let changes = std::mem::take(&mut self.changes);
         self.bytes = 0;
         self.whole = (0, 0);
-        let last = changes.last().map_or(self.last, |change| change.revision);
-        let after = self.after;
+        let last = changes.last().map_or(self.last, |change| Revision(change.revision));
+        let after = self.after.0;
         let part = self.part;
-        let source_revision = self.source_revision;
+        let source_revision = self.source_revision.0;
         let entry =
             Changes { after, changes, source_revision, part, has_more, piece: Bytes::new() };
         self.ready.push_back(entry);
@@ -125,10 +127,10 @@ mod tests {
     }
 
     fn entries(changes: &[(i64, u32, usize)]) -> Vec<(i64, usize, u32, bool)> {
-        let mut entries = Entries::new(4);
-        changes
-            .iter()
-            .for_each(|&(revision, sub, bytes)| entries.add(change(revision, sub, bytes)));
+        let mut entries = Entries::new(Revision(4));
+        for &(revision, sub, bytes) in changes {
+            entries.add(change(revision, sub, bytes));
+        }
         entries.end();
         let next = std::iter::from_fn(|| entries.next());
         next.map(|it| (it.after, it.changes.len(), it.part, it.has_more)).collect()

@@ -4,7 +4,7 @@
 //! then the only one of the changes after the backup, so it is neither continued nor replaced.
 
 use urd_base::history::History;
-use urd_base::ids::Index;
+use urd_base::ids::{Index, Revision};
 use urd_base::version::Feature;
 use urd_proto::etcdserverpb as pb;
 use urd_store::mirror::{Source, Step};
@@ -25,12 +25,12 @@ impl<M: Member> Follower<M> {
         }
         let Some(found) = History::decode(&status.urd_history) else { return Ok(()) };
         let view = self.member.view();
-        let copied = view.mirror().ok_or(Interruption::Phase)?.revision;
+        let copied = Revision(view.mirror().ok_or(Interruption::Phase)?.revision);
         let source = Source::read(view.snapshot()).unwrap_or_default();
         drop(view);
         let recorded = source.history();
         if let Some(recorded) = &recorded
-            && copied > 1
+            && copied > Revision(1)
             && !continues(&found, recorded, copied)
         {
             let recorded = Box::new(recorded.clone());
@@ -39,7 +39,7 @@ impl<M: Member> Follower<M> {
         let newest = Position {
             timeline: found.timeline,
             index: Index(status.raft_applied_index),
-            revision: status.header.unwrap_or_default().revision,
+            revision: Revision(status.header.unwrap_or_default().revision),
         };
         let index = self.copied_index(newest, copied);
         if recorded.as_ref() == Some(&found) && index <= source.index() {
@@ -49,7 +49,7 @@ impl<M: Member> Follower<M> {
     }
 
     /// The index of `newest` or of an earlier position, if the `copied` revision includes it. Otherwise 0.
-    fn copied_index(&self, newest: Position, copied: i64) -> Index {
+    fn copied_index(&self, newest: Position, copied: Revision) -> Index {
         let earlier = self.uncopied.take().filter(|earlier| earlier.timeline == newest.timeline);
         if newest.revision <= copied {
             return newest.index;
@@ -65,7 +65,7 @@ impl<M: Member> Follower<M> {
 }
 
 /// Whether data with the history `found` have all changes of `recorded` up to `revision`.
-fn continues(found: &History, recorded: &History, revision: i64) -> bool {
+fn continues(found: &History, recorded: &History, revision: Revision) -> bool {
     if found.origin != recorded.origin {
         return false;
     }
@@ -74,13 +74,12 @@ fn continues(found: &History, recorded: &History, revision: i64) -> bool {
     }
     let mut since =
         found.branches.iter().skip_while(|it| it.parent != recorded.timeline).peekable();
-    since.peek().is_some() && since.all(|branch| branch.revision.0 >= revision)
+    since.peek().is_some() && since.all(|branch| branch.revision >= revision)
 }
 
 #[cfg(test)]
 mod tests {
     use urd_base::history::{Origin, Timeline};
-    use urd_base::ids::Revision;
 
     use super::*;
 
@@ -88,14 +87,18 @@ mod tests {
     fn a_source_continues_the_copy_unless_it_has_branched_before_its_end() {
         let first = History::new(Origin(1), Timeline(1));
         let second = first.branch(Timeline(2), Index(20), Revision(10));
-        assert!(continues(&first, &first, 99));
-        assert!(continues(&second, &first, 10));
-        assert!(!continues(&second, &first, 11));
-        assert!(!continues(&first, &second, 11), "an ancestor");
-        assert!(!continues(&first.branch(Timeline(3), Index(20), Revision(10)), &second, 11));
-        assert!(!continues(&History::new(Origin(2), Timeline(1)), &first, 1));
+        assert!(continues(&first, &first, Revision(99)));
+        assert!(continues(&second, &first, Revision(10)));
+        assert!(!continues(&second, &first, Revision(11)));
+        assert!(!continues(&first, &second, Revision(11)), "an ancestor");
+        assert!(!continues(
+            &first.branch(Timeline(3), Index(20), Revision(10)),
+            &second,
+            Revision(11)
+        ));
+        assert!(!continues(&History::new(Origin(2), Timeline(1)), &first, Revision(1)));
         let third = second.branch(Timeline(3), Index(40), Revision(30));
-        assert!(continues(&third, &second, 30));
-        assert!(!continues(&third, &first, 30));
+        assert!(continues(&third, &second, Revision(30)));
+        assert!(!continues(&third, &first, Revision(30)));
     }
 }

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use futures_lite::future::or;
 use tokio::time::{Instant, sleep};
+use urd_base::ids::LeaseId;
 use urd_store::mirror::{Release, Step};
 
-use super::{Follower, Interruption, LOOK_INTERVAL, Member};
+use super::{Follower, Interruption, LOOK_INTERVAL, Member, NEWEST};
 use crate::migrate::watchers;
 
 /// Shortest pause between two checks whether the leases copied from etcd have expired there.
@@ -51,7 +52,8 @@ impl<M: Member> Follower<M> {
         let mut expiries = BTreeMap::new();
         let mut next_warning = Instant::now();
         loop {
-            let mut due = self.member.view().held_leases();
+            let mut due: Vec<LeaseId> =
+                self.member.view().held_leases().into_iter().map(LeaseId).collect();
             let held = due.len();
             let now = Instant::now();
             self.member.record_held(held);
@@ -81,8 +83,8 @@ impl<M: Member> Follower<M> {
     /// Lets the leases in `ids` expire in this cluster if they have expired at etcd. Records the others' earliest expiry.
     async fn release_expired(
         &self,
-        ids: &[i64],
-        expiries: &mut BTreeMap<i64, Instant>,
+        ids: &[LeaseId],
+        expiries: &mut BTreeMap<LeaseId, Instant>,
     ) -> Result<(), Interruption> {
         let term = self.term_of_etcd().await?;
         let found = self.client.lease_times(ids.to_vec()).await?;
@@ -94,7 +96,7 @@ impl<M: Member> Follower<M> {
                 Ok(seconds) => {
                     expiries.insert(id, now + Duration::from_secs(seconds).min(REMAINING_MAX));
                 }
-                Err(_) => leases.push(id),
+                Err(_) => leases.push(id.0),
             }
         }
         // Let no lease expire if etcd's term has changed: the TTLs may come from a former leader that has missed renewals.
@@ -106,7 +108,7 @@ impl<M: Member> Follower<M> {
 
     /// etcd's current raft term, from the header of a linearizable read.
     async fn term_of_etcd(&self) -> Result<u64, Interruption> {
-        Ok(self.range(0).await?.header.map_or(0, |header| header.raft_term))
+        Ok(self.range(NEWEST).await?.header.map_or(0, |header| header.raft_term))
     }
 
     async fn report_watchers(&self) {

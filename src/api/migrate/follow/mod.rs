@@ -32,7 +32,7 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
 use urd_base::history::{History, Timeline};
-use urd_base::ids::Index;
+use urd_base::ids::{Index, LeaseId, Revision};
 use urd_base::version::Feature;
 use urd_client::Client;
 use urd_formats::etcd;
@@ -42,6 +42,8 @@ use urd_store::mirror::{Begin, Change, Phase, Step};
 
 use super::is_empty;
 
+/// In a request to etcd: its newest revision.
+const NEWEST: Revision = Revision(0);
 /// Most raft proposals of a migration that may wait for their outcome at once.
 const UNDER_WAY_MAX: usize = 4;
 /// How often the task that copies from etcd checks whether this member is the leader.
@@ -94,20 +96,20 @@ enum Interruption {
     #[error("etcd has closed the stream")]
     Closed,
     #[error("etcd is at revision {found}, but {copied} was copied already: it has lost data")]
-    Lost { found: i64, copied: i64 },
+    Lost { found: Revision, copied: Revision },
     #[error(
         "the source has {found}, which does not continue revision {copied} of {recorded}: it was restored or replaced. This \
          cluster keeps its copy. Stop the source and run `urdctl migrate finish --source-lost`, or start a new standby with \
          empty data directories"
     )]
-    OtherHistory { found: Box<History>, recorded: Box<History>, copied: i64 },
+    OtherHistory { found: Box<History>, recorded: Box<History>, copied: Revision },
     #[error("etcd has newer revisions, but its watch does not report them")]
     Silent,
     #[error(
         "etcd has a value of about 16 MiB or more after revision {after}, which needs cluster version {}: upgrade all members",
         Feature::MigrationHold.needs()
     )]
-    TooLarge { after: i64 },
+    TooLarge { after: Revision },
     #[error("{0}")]
     Refused(String),
     #[error("snapshot of etcd: {0}")]
@@ -125,7 +127,7 @@ pub async fn run(member: impl Member, client: Client, directory: PathBuf) {
         directory,
         waits: Cell::new(0),
         fragments: Cell::new(false),
-        checked_lease: Cell::new(i64::MIN),
+        checked_lease: Cell::new(LeaseId(i64::MIN)),
         uncopied: Cell::new(None),
     };
     follower.remove_leftover();
@@ -178,7 +180,7 @@ struct Follower<M> {
     /// split a revision with 200,000 deletions, but cannot send more than 2 GiB unsplit.
     fragments: Cell<bool>,
     /// The lease id after which the next comparison of TTLs with etcd's continues.
-    checked_lease: Cell<i64>,
+    checked_lease: Cell<LeaseId>,
     /// A position that the source has reported, and that the copy had not reached then.
     uncopied: Cell<Option<Position>>,
 }
@@ -188,7 +190,7 @@ struct Follower<M> {
 struct Position {
     timeline: Timeline,
     index: Index,
-    revision: i64,
+    revision: Revision,
 }
 
 /// Return type of the migration's loops, which never succeed: they run until an `Interruption`.
@@ -285,7 +287,7 @@ impl<'a, M: Member> Proposals<'a, M> {
         if let Step::Changes(request) = &mut step {
             let version = self.member.view().members().version();
             if !request.piece.is_empty() && !version.has(Feature::MigrationHold) {
-                return Err(Interruption::TooLarge { after: request.after });
+                return Err(Interruption::TooLarge { after: Revision(request.after) });
             }
             if version.has(Feature::CompressedValues) {
                 request.changes.iter_mut().for_each(Change::compress);

@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
-use urd_base::ids::LeaseId;
+use urd_base::ids::{LeaseId, Revision};
 use urd_base::limits::LEASE_TTL_MAX;
 use urd_proto::etcdserverpb as pb;
 use urd_store::View;
@@ -45,9 +45,9 @@ impl<M: Member> Follower<M> {
     pub(super) async fn copy_rest(&self) -> Endless {
         let mut due = Instant::now();
         // The last copied revision, and the time of the last progress, to detect a watch that has gone silent.
-        let mut progress = (0, Instant::now());
+        let mut progress = (Revision(0), Instant::now());
         // Samples of (etcd's newest revision, time). Once a sample's revision is copied, report "caught up as of" its time.
-        let mut awaited: VecDeque<(i64, SystemTime)> = VecDeque::new();
+        let mut awaited: VecDeque<(Revision, SystemTime)> = VecDeque::new();
         loop {
             let (phase, copied) = self.phase()?;
             while let Some((_, time)) = awaited.pop_front_if(|(revision, _)| *revision <= copied) {
@@ -61,7 +61,7 @@ impl<M: Member> Follower<M> {
             }
             let asked = SystemTime::now();
             // Begin with a linearizable read, so that the responding member of etcd has all leases that were granted before.
-            let newest = self.range(0).await?.header.map_or(0, |header| header.revision);
+            let newest = self.newest().await?;
             let (_, copied) = self.phase()?;
             self.update_history().await?;
             self.copy_compactions(copied).await?;
@@ -91,10 +91,10 @@ impl<M: Member> Follower<M> {
         view.mirror().filter(|mirror| !mirror.is_settled).map(|mirror| mirror.switches)
     }
 
-    async fn copy_compactions(&self, copied: i64) -> Result<(), Interruption> {
-        let known = self.member.view().compacted().0;
+    async fn copy_compactions(&self, copied: Revision) -> Result<(), Interruption> {
+        let known = self.member.view().compacted();
         // Binary search for etcd's compacted revision: `gone` is compacted, `readable` and all later revisions are not.
-        let mut gone = known.max(1);
+        let mut gone = known.max(Revision(1));
         let mut readable = copied;
         if gone >= readable || self.is_readable(gone).await? {
             return Ok(());
@@ -103,14 +103,14 @@ impl<M: Member> Follower<M> {
             // etcd has compacted past the last copied revision. The task that watches etcd catches up or restarts the copy.
             return Ok(());
         }
-        while readable - gone > 1 {
-            let middle = gone + (readable - gone) / 2;
+        while gone.next() < readable {
+            let middle = Revision(gone.0 + (readable.0 - gone.0) / 2);
             match self.is_readable(middle).await? {
                 true => readable = middle,
                 false => gone = middle,
             }
         }
-        self.propose_all([Step::Compaction(Compaction { revision: readable })]).await
+        self.propose_all([Step::Compaction(Compaction { revision: readable.0 })]).await
     }
 
     /// Compares this cluster's leases with etcd's, and copies the differences. False if a lease that etcd lacks is still here.
@@ -118,19 +118,20 @@ impl<M: Member> Follower<M> {
         let known = ttls(&self.member.view());
         let listed: pb::LeaseLeasesResponse =
             self.client.unary("/etcdserverpb.Lease/LeaseLeases", pb::LeaseLeasesRequest {}).await?;
-        let listed: BTreeSet<i64> = listed.leases.iter().map(|lease| lease.id).collect();
-        let is_known = |id: &&i64| known.get(id).is_some_and(|&ttl| ttl != LEASE_TTL_MAX);
+        let listed: BTreeSet<LeaseId> =
+            listed.leases.iter().map(|lease| LeaseId(lease.id)).collect();
+        let is_known = |id: &&LeaseId| known.get(id).is_some_and(|&ttl| ttl != LEASE_TTL_MAX);
         let new = listed.iter().filter(|id| !is_known(id));
         // Ask etcd again about the leases that its list lacks: the list comes from one member, which may lag.
         let missing = known.keys().filter(|id| !listed.contains(id));
-        let mut checked: BTreeSet<i64> = new.chain(missing).copied().collect();
+        let mut checked: BTreeSet<LeaseId> = new.chain(missing).copied().collect();
         let after = (Bound::Excluded(self.checked_lease.get()), Bound::Unbounded);
         let mut in_turn = known.range(after).map(|(&id, _)| id);
         let compared = if is_last { TTLS_COMPARED_LAST } else { TTLS_COMPARED };
         checked.extend(in_turn.by_ref().take(compared));
         // Remember the lease id at which the next poll of etcd continues to check TTLs. After the highest id, wrap around.
         let next = in_turn.next();
-        self.checked_lease.set(next.map_or(i64::MIN, |next| next - 1));
+        self.checked_lease.set(LeaseId(next.map_or(i64::MIN, |next| next.0 - 1)));
         let found = self.client.lease_times(checked.iter().copied().collect()).await?;
         let mut set = Vec::new();
         let mut gone = Vec::new();
@@ -138,10 +139,10 @@ impl<M: Member> Follower<M> {
             // A lease exists at etcd if it has a granted TTL, even with no time left: with writes stopped, etcd cannot revoke it.
             match Some(times.granted_ttl).filter(|ttl| *ttl > 0) {
                 Some(ttl) if known.get(&id) != Some(&ttl) => {
-                    set.push(Lease { id, ttl, remaining: 0 });
+                    set.push(Lease { id: id.0, ttl, remaining: 0 });
                 }
                 Some(_) => {}
-                None if known.contains_key(&id) => gone.push(id),
+                None if known.contains_key(&id) => gone.push(id.0),
                 None => {}
             }
         }
@@ -150,7 +151,7 @@ impl<M: Member> Follower<M> {
         let steps = steps.chain(removals).map(|(set, gone)| Step::Leases(Leases { set, gone }));
         self.propose_all(steps).await?;
         let now = ttls(&self.member.view());
-        Ok(gone.iter().all(|id| !now.contains_key(id)))
+        Ok(gone.iter().all(|&id| !now.contains_key(&LeaseId(id))))
     }
 
     async fn update_users(&self, is_last: bool) -> Result<(), Interruption> {
@@ -224,10 +225,10 @@ impl<M: Member> Follower<M> {
     }
 }
 
-fn ttls(view: &View) -> BTreeMap<i64, i64> {
+fn ttls(view: &View) -> BTreeMap<LeaseId, i64> {
     let mut ttls = BTreeMap::new();
     view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
-        ttls.insert(id.0, lease.ttl);
+        ttls.insert(id, lease.ttl);
     });
     ttls
 }

@@ -8,6 +8,7 @@
 
 use futures_lite::future::{or, poll_once};
 use tokio::time::{interval, sleep};
+use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{
     RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
@@ -17,7 +18,7 @@ use urd_proto::mvccpb::event::EventType;
 use urd_store::mirror::{Change, Changes, Phase, Step};
 
 use super::entries::Entries;
-use super::{Endless, Follower, Interruption, LOOK_INTERVAL, Member, Proposals};
+use super::{Endless, Follower, Interruption, LOOK_INTERVAL, Member, NEWEST, Proposals};
 
 /// The key `\0`. As both the key and the range end of a request, it selects all keys.
 const ALL_KEYS: &[u8] = &[0];
@@ -38,7 +39,7 @@ impl<M: Member> Follower<M> {
         let create = WatchCreateRequest {
             key: ALL_KEYS.into(),
             range_end: ALL_KEYS.into(),
-            start_revision: last + 1,
+            start_revision: last.next().0,
             fragment: self.fragments.get(),
             ..WatchCreateRequest::default()
         };
@@ -91,26 +92,25 @@ impl<M: Member> Follower<M> {
     }
 
     /// The migration's phase and the last copied revision. Fails unless this member leads, and is following etcd or switching.
-    pub(super) fn phase(&self) -> Result<(Phase, i64), Interruption> {
+    pub(super) fn phase(&self) -> Result<(Phase, Revision), Interruption> {
         if !self.member.leads() {
             return Err(Interruption::NotLeading);
         }
         let view = self.member.view();
         let mirror = view.mirror().ok_or(Interruption::Phase)?;
         match mirror.phase() {
-            phase @ (Phase::Following | Phase::Switching) => Ok((phase, mirror.revision)),
+            phase @ (Phase::Following | Phase::Switching) => Ok((phase, Revision(mirror.revision))),
             Phase::Copying | Phase::Aborted => Err(Interruption::Phase),
         }
     }
 
     /// Checks that etcd can read `revision`, which proves that no later change is compacted.
-    async fn check_readable(&self, revision: i64) -> Result<(), Interruption> {
+    async fn check_readable(&self, revision: Revision) -> Result<(), Interruption> {
         match self.is_readable(revision).await {
             Ok(true) => Ok(()),
             Ok(false) => Err(Interruption::Compacted),
             Err(status) if super::is_future(&status) => {
-                let newest = self.range(0).await?;
-                let found = newest.header.map_or(0, |header| header.revision);
+                let found = self.newest().await?;
                 Err(Interruption::Lost { found, copied: revision })
             }
             Err(status) => Err(status.into()),
@@ -118,7 +118,7 @@ impl<M: Member> Follower<M> {
     }
 
     /// Whether etcd can still read `revision`. False if etcd has compacted it.
-    pub(super) async fn is_readable(&self, revision: i64) -> Result<bool, tonic::Status> {
+    pub(super) async fn is_readable(&self, revision: Revision) -> Result<bool, tonic::Status> {
         match self.range(revision).await {
             Ok(_) => Ok(true),
             Err(status) if super::is_compacted(&status) => Ok(false),
@@ -126,11 +126,17 @@ impl<M: Member> Follower<M> {
         }
     }
 
-    /// A cheap linearizable read of the key `\0` at etcd, at `revision` (0: the newest). Callers use only the header or error.
-    pub(super) async fn range(&self, revision: i64) -> Result<RangeResponse, tonic::Status> {
+    /// etcd's newest revision, by a linearizable read.
+    pub(super) async fn newest(&self) -> Result<Revision, tonic::Status> {
+        let response = self.range(NEWEST).await?;
+        Ok(Revision(response.header.map_or(0, |header| header.revision)))
+    }
+
+    /// A cheap linearizable read of the key `\0` at etcd, at `revision` or [`NEWEST`]. Callers use only the header or error.
+    pub(super) async fn range(&self, revision: Revision) -> Result<RangeResponse, tonic::Status> {
         let request = RangeRequest {
             key: ALL_KEYS.into(),
-            revision,
+            revision: revision.0,
             keys_only: true,
             ..RangeRequest::default()
         };
@@ -140,12 +146,13 @@ impl<M: Member> Follower<M> {
 
 /// Batches the key changes from etcd's watch responses into raft entries for this cluster.
 struct Gathering {
-    proposed: i64,
-    last: (i64, u32),
+    proposed: Revision,
+    /// Revision and sub-revision of the last change.
+    last: (Revision, u32),
     /// Whether etcd's last watch response was a fragment, so that the next one may continue its revision.
     is_fragment: bool,
     /// etcd's newest revision, according to its last watch response.
-    source: i64,
+    source: Revision,
     /// Number of revisions in the last watch response, counted over all of its fragments.
     revisions: usize,
     /// Whether the watch may have lagged, as a response with several revisions shows. etcd serves a lagging watch from its
@@ -156,7 +163,7 @@ struct Gathering {
 }
 
 impl Gathering {
-    fn new(last: i64) -> Self {
+    fn new(last: Revision) -> Self {
         Self {
             proposed: last,
             last: (last, 0),
@@ -170,7 +177,7 @@ impl Gathering {
     }
 
     fn take(&mut self, response: WatchResponse) -> Result<(), Interruption> {
-        let revision = response.header.map_or(0, |header| header.revision);
+        let revision = Revision(response.header.map_or(0, |header| header.revision));
         if response.compact_revision != 0 {
             return Err(Interruption::Compacted);
         }
@@ -194,9 +201,9 @@ impl Gathering {
         let is_deletion = event.r#type() == EventType::Delete;
         let Some(kv) = event.kv else { return Ok(()) };
         let (revision, sub) = self.last;
-        self.last = match kv.mod_revision - revision {
+        self.last = match kv.mod_revision - revision.0 {
             0 => (revision, sub + 1),
-            1 => (kv.mod_revision, 0),
+            1 => (revision.next(), 0),
             _ => return Err(Interruption::Compacted),
         };
         if self.last.1 == 0 {
@@ -257,7 +264,7 @@ mod tests {
 
     #[test]
     fn changes_are_counted_within_their_revision() {
-        let mut gathering = Gathering::new(4);
+        let mut gathering = Gathering::new(Revision(4));
         gathering.take(response(7, &[])).unwrap();
         assert!(!gathering.has_whole_revisions());
         gathering.take(response(7, &[5, 5, 6])).unwrap();
@@ -276,7 +283,7 @@ mod tests {
 
     #[test]
     fn a_revision_in_fragments_is_proposed_as_one() {
-        let mut gathering = Gathering::new(4);
+        let mut gathering = Gathering::new(Revision(4));
         gathering.take(WatchResponse { fragment: true, ..response(5, &[5, 5]) }).unwrap();
         assert!(!gathering.has_whole_revisions());
         gathering.take(response(5, &[5])).unwrap();
@@ -286,10 +293,10 @@ mod tests {
 
     #[test]
     fn a_skipped_revision_was_compacted() {
-        let mut gathering = Gathering::new(4);
+        let mut gathering = Gathering::new(Revision(4));
         let missing = gathering.take(response(7, &[5, 7]));
         assert!(matches!(missing, Err(Interruption::Compacted)));
         let refused = WatchResponse { compact_revision: 9, canceled: true, ..response(9, &[]) };
-        assert!(matches!(Gathering::new(4).take(refused), Err(Interruption::Compacted)));
+        assert!(matches!(Gathering::new(Revision(4)).take(refused), Err(Interruption::Compacted)));
     }
 }

@@ -62,7 +62,7 @@ pub(in crate::v3) async fn remaining<N: Tasks>(
         return Some(here);
     }
     let asking = async {
-        let times = node.state().migration.client()?.lease_times(vec![id.0]).await.ok()?;
+        let times = node.state().migration.client()?.lease_times(vec![id]).await.ok()?;
         times.first().map(|times| times.ttl.min(times.granted_ttl))
     };
     let late = after(node.sleep(TIMEOUT), None);
@@ -92,10 +92,10 @@ pub(super) async fn examine<N: Leader>(
     let LeaseLeasesResponse { leases, .. } = listed.map_err(|status| Status::from(&status))?;
     remains.unexamined_leases = leases.len() as i64;
     for leases in leases.chunks(LEASES_AT_ONCE) {
-        let ids: Vec<i64> = leases.iter().map(|lease| lease.id).collect();
+        let ids: Vec<LeaseId> = leases.iter().map(|lease| LeaseId(lease.id)).collect();
         // A lease with more time left at etcd than here counts as renewed at etcd. Read this cluster's TTLs first, so that the
         // time between the two reads cannot cause such a difference.
-        let asked: Vec<_> = ids.iter().map(|&id| remaining_here(node, LeaseId(id))).collect();
+        let asked: Vec<_> = ids.iter().map(|&id| remaining_here(node, id)).collect();
         let mut here = Vec::new();
         for response in asked {
             here.push(response.await?);

@@ -5,7 +5,7 @@
 
 use std::rc::Rc;
 
-use urd_base::ids::LeaseId;
+use urd_base::ids::{LeaseId, Revision};
 use urd_base::limits::{LEASE_TTL_MAX, NUMBER_MAX};
 use urd_base::version::Feature;
 use urd_proto::urdpb::{Check, FinishRequest, FinishResponse};
@@ -26,7 +26,7 @@ pub(super) async fn finish<N: Log>(
     copied_revision(node).await?;
     let text = ask_source(node).await?;
     let checks = vec![Check { name: "the source does not respond".to_owned(), passed: true, text }];
-    let revision = copied_revision(node).await?;
+    let Revision(revision) = copied_revision(node).await?;
     let raised =
         revision.checked_add(bump).filter(|raised| raised.cast_unsigned() <= NUMBER_MAX / 2);
     let raised = raised.ok_or_else(invalid)?;
@@ -47,14 +47,14 @@ pub(super) async fn finish<N: Log>(
 }
 
 /// The last revision copied from etcd. Fails without a migration, with an incomplete copy, or with too old a cluster version.
-async fn copied_revision<N: Log>(node: &Rc<N>) -> Result<i64, Status> {
+async fn copied_revision<N: Log>(node: &Rc<N>) -> Result<Revision, Status> {
     linearizable(node).await?;
     if let Some(reason) = why_incomplete(&**node) {
         return Err(refused(&format!("{reason}; without the source, restore a backup")));
     }
     let view = &node.published().view;
     let none = || refused("no migration is under way: this cluster takes writes");
-    let revision = view.mirror().ok_or_else(none)?.revision;
+    let revision = Revision(view.mirror().ok_or_else(none)?.revision);
     if !view.members().version().has(Feature::Failover) {
         let version = Feature::Failover.needs();
         return Err(refused(&format!("this needs cluster version {version}: upgrade all members")));

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_lite::future::{or, zip};
 use prost::Message;
 use urd_base::error::{Rejected, Unavailable};
-use urd_base::ids::LeaseId;
+use urd_base::ids::{LeaseId, Revision};
 use urd_client::{CALL_TIMEOUT, Client, Raw};
 use urd_proto::etcdserverpb::{LeaseTimeToLiveRequest, ResponseHeader};
 use urd_rpc::call::Call;
@@ -173,16 +173,17 @@ async fn is_stopped(client: &Client, status: &Status) -> bool {
 /// Waits until this member has copied etcd's changes up to the revision in `answer`. Returns `answer` with this member's header.
 async fn answered<N: State>(node: &N, answer: Bytes) -> Result<Encoded, Status> {
     let revision = Headed::decode(answer.clone()).ok().and_then(|headed| headed.header);
-    let revision = revision.map_or(0, |header| header.revision);
+    let revision = Revision(revision.map_or(0, |header| header.revision));
     let is_following = |phase| matches!(phase, Some(Phase::Following | Phase::Switching));
     let migration = &node.state().migration;
     let progress =
         migration.wait_for(|it| !is_following(it.phase) || it.revision >= revision).await;
     // If a failover has ended the migration meanwhile, the forwarded write may not have been copied from etcd: report a timeout.
-    if progress.phase.is_none() && revision > 0 && node.published().view.compacted().0 > revision {
+    let has_ended = progress.phase.is_none();
+    if has_ended && revision > Revision(0) && node.published().view.compacted() > revision {
         return Err(Unavailable::TimedOut.into());
     }
-    let header = node.header_at(&node.published(), urd_base::ids::Revision(revision));
+    let header = node.header_at(&node.published(), revision);
     let mut encoded = Encoded::with_capacity(answer.len() + 64);
     encoded.buffer().extend_from_slice(&answer);
     // Append this member's header to etcd's response: protobuf decoders merge both headers, and use the later values.
@@ -212,7 +213,7 @@ pub async fn catch_up<N: Log>(node: &Rc<N>) -> Result<(), Unavailable> {
 }
 
 /// Asks the etcd that this cluster follows for its newest revision.
-async fn newest<N: State>(node: &N) -> Result<i64, Unavailable> {
+async fn newest<N: State>(node: &N) -> Result<Revision, Unavailable> {
     let client = node.state().migration.client().ok_or(Unavailable::Incomplete)?;
     switch::newest(client, CALL_TIMEOUT).await.map_err(|status| {
         tracing::debug!(reason = &*status.message, "cannot ask etcd for its newest revision");

@@ -1,6 +1,7 @@
 //! `urdctl migrate status`. The response comes in time for `urdctl` even if etcd does not respond.
 
 use futures_lite::future::zip;
+use urd_base::ids::Revision;
 use urd_client::Client;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::urdpb::{self, Remains, StatusResponse};
@@ -30,7 +31,7 @@ pub(super) async fn status<N: Leader>(node: &N) -> StatusResponse {
     let (state, remains) = zip(within(node, etcd_state(client)), remains).await;
     let response = StatusResponse { remains, ..without_etcd(node, String::new()) };
     match state {
-        Ok((etcd_revision, etcd_version)) => {
+        Ok((Revision(etcd_revision), etcd_version)) => {
             let failure = migration.recent_failure().unwrap_or_default();
             StatusResponse { etcd_revision, etcd_version, failure, ..response }
         }
@@ -55,7 +56,7 @@ pub(super) fn without_etcd<N: State>(node: &N, problem: String) -> StatusRespons
 }
 
 /// etcd's newest revision and its version.
-async fn etcd_state(client: &Client) -> Result<(i64, String), Status> {
+async fn etcd_state(client: &Client) -> Result<(Revision, String), Status> {
     let revision = newest(client, ASK_TIMEOUT).await?;
     let response = client.unary(Method::Status.path(), pb::StatusRequest {}).await;
     let pb::StatusResponse { version, .. } = response.map_err(|status| Status::from(&status))?;

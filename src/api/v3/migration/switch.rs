@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures_lite::future::{or, zip};
 use prost::Message;
 use urd_base::history::Timeline;
-use urd_base::ids::LeaseId;
+use urd_base::ids::{LeaseId, Revision};
 use urd_base::random;
 use urd_base::version::Feature;
 use urd_client::{CALL_TIMEOUT, Client, LEARNER};
@@ -88,7 +88,7 @@ pub(super) async fn finish<N: Log + Upkeep>(
             let FinishResponse { revision, pause_ms, .. } = answer;
             tracing::info!(revision, pause_ms, "the migration is finished");
             if !is_hashed_before {
-                let (hash, check) = compare_after(node, &client, revision).await;
+                let (hash, check) = compare_after(node, &client, Revision(revision)).await;
                 answer.hash = hash;
                 checks.push(check);
             }
@@ -102,7 +102,7 @@ pub(super) async fn finish<N: Log + Upkeep>(
         Ok(true) => {
             // The switch from etcd returned an error, but the migration has ended. etcd stays read-only, so its newest revision
             // is the last copied one.
-            let revision = newest(&client, CALL_TIMEOUT).await.unwrap_or(0);
+            let Revision(revision) = newest(&client, CALL_TIMEOUT).await.unwrap_or_default();
             Ok(FinishResponse {
                 checks,
                 revision,
@@ -123,7 +123,11 @@ pub(super) async fn finish<N: Log + Upkeep>(
 }
 
 /// Compares `HashKV` here and at etcd, at the last copied `revision`. Returns the hash (0 on failure), and the verdict.
-async fn compare_after<N: Upkeep>(node: &Rc<N>, client: &Client, revision: i64) -> (u32, Check) {
+async fn compare_after<N: Upkeep>(
+    node: &Rc<N>,
+    client: &Client,
+    revision: Revision,
+) -> (u32, Check) {
     let (hash, passed, text) = match compare(node, client, revision).await {
         Ok(hash) => (hash, true, format!("{hash} at revision {revision}")),
         Err(status) => {
@@ -176,10 +180,10 @@ async fn switch<N: Log + Upkeep>(
     if !holds_leases && has_leases(&**node) {
         return Err(refused(&needs_upgrade("etcd has granted a lease")));
     }
-    take_over(node, End::Finish(Finish { revision, holds_leases })).await?;
+    take_over(node, End::Finish(Finish { revision: revision.0, holds_leases })).await?;
     migration.wait_for(|progress| progress.phase.is_none()).await;
     let pause_ms = pause(begun);
-    Ok(FinishResponse { revision, hash, pause_ms, ..FinishResponse::default() })
+    Ok(FinishResponse { revision: revision.0, hash, pause_ms, ..FinishResponse::default() })
 }
 
 /// Milliseconds since `begun`, when the switch from etcd began to block clients' writes.
@@ -238,15 +242,20 @@ pub(super) async fn propose<N: Log>(node: &Rc<N>, step: Step) -> Result<(), Stat
 }
 
 /// etcd's newest revision.
-pub(super) async fn newest(client: &Client, timeout: Duration) -> Result<i64, Status> {
+pub(super) async fn newest(client: &Client, timeout: Duration) -> Result<Revision, Status> {
     let request = RangeRequest { key: "\0".into(), count_only: true, ..RangeRequest::default() };
     let answer =
         client.unary_within::<_, RangeResponse>(timeout, Method::Range.path(), request).await;
-    Ok(answer.map_err(|status| Status::from(&status))?.header.map_or(0, |header| header.revision))
+    let answer = answer.map_err(|status| Status::from(&status))?;
+    Ok(Revision(answer.header.map_or(0, |header| header.revision)))
 }
 
 /// Compares `HashKV` of etcd and of this cluster at a revision that both have. Returns the hash if they agree.
-async fn compare<N: Upkeep>(node: &Rc<N>, client: &Client, revision: i64) -> Result<u32, Status> {
+async fn compare<N: Upkeep>(
+    node: &Rc<N>,
+    client: &Client,
+    revision: Revision,
+) -> Result<u32, Status> {
     let begun = Instant::now();
     loop {
         let numbered = hashes(node, client, revision).await;
@@ -256,9 +265,9 @@ async fn compare<N: Upkeep>(node: &Rc<N>, client: &Client, revision: i64) -> Res
             return Ok(own.hash);
         }
         // Also hash at revision 0, meaning the newest: etcd's releases differ in how they hash a just compacted revision.
-        let newest = hashes(node, client, 0).await?;
+        let newest = hashes(node, client, Revision(0)).await?;
         let is_at =
-            |it: &HashKvResponse| it.header.as_ref().is_some_and(|it| it.revision == revision);
+            |it: &HashKvResponse| it.header.as_ref().is_some_and(|it| it.revision == revision.0);
         let (own, etcd) = if is_at(&newest.0) && is_at(&newest.1) { newest } else { numbered? };
         if is_equal(&own, &etcd) {
             return Ok(own.hash);
@@ -282,9 +291,9 @@ fn is_equal(own: &HashKvResponse, etcd: &HashKvResponse) -> bool {
 async fn hashes<N: Upkeep>(
     node: &Rc<N>,
     client: &Client,
-    revision: i64,
+    revision: Revision,
 ) -> Result<(HashKvResponse, HashKvResponse), Status> {
-    let request = HashKvRequest { revision };
+    let request = HashKvRequest { revision: revision.0 };
     let share = Share::default();
     let own = maintenance::hash_history(&**node, &share, revision);
     let path = Method::HashKv.path();
@@ -320,7 +329,7 @@ async fn checks<N: Upkeep>(node: &Rc<N>, client: &Client) -> (Vec<Check>, Durati
     match newest(client, CALL_TIMEOUT).await {
         Err(status) => add("lag", Err(message(status))),
         // Refuse an etcd that never had a key: its empty copy would look like a cluster whose migration has not begun.
-        Ok(..=1) => add(
+        Ok(Revision(..=1)) => add(
             "data",
             Err("etcd has never had a key: start Urd without --migrate-from instead".to_owned()),
         ),
@@ -422,14 +431,14 @@ fn quota_left<N: State>(node: &Rc<N>) -> Result<String, String> {
     if quota::exceeds(quota, used, 1) { Err(text) } else { Ok(text) }
 }
 
-async fn lag<N: Tasks>(node: &N, revision: i64) -> Result<String, String> {
+async fn lag<N: Tasks>(node: &N, revision: Revision) -> Result<String, String> {
     let begun = Instant::now();
     let arrived = node.state().migration.wait_for(|progress| progress.revision >= revision);
     let late = async {
         node.sleep(LAG_TIMEOUT).await;
         node.state().migration.progress()
     };
-    let missing = revision - or(arrived, late).await.revision;
+    let missing = revision.0 - or(arrived, late).await.revision.0;
     if missing > 0 {
         return Err(format!("{missing} revisions of etcd are missing here after {LAG_TIMEOUT:?}"));
     }

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
+use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::WatchCreateRequest;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::mvccpb::Event;
@@ -19,6 +20,8 @@ pub(super) const WINDOW_BYTES_MAX: usize = 1 << 20;
 pub(super) const ALL_BYTES_MAX: usize = 256 << 20;
 /// Most bytes of events in one response of the cluster, with all its fragments. A larger response cancels the shared watch.
 pub(super) const BATCH_BYTES_MAX: usize = 256 << 20;
+/// The start revision of a watch that begins at the cluster's current revision, as long as that is not known.
+pub(super) const FROM_NOW: Revision = Revision(0);
 /// The protobuf field number of `WatchResponse.events`.
 const EVENTS_FIELD: u32 = 11;
 
@@ -35,13 +38,13 @@ pub(super) struct Topic {
 }
 
 impl Topic {
-    /// The request that creates this watch at the cluster, from revision `start` on (0: from now on).
-    pub(super) fn request(&self, start: i64) -> WatchCreateRequest {
+    /// The request that creates this watch at the cluster, from revision `start` on, or [`FROM_NOW`].
+    pub(super) fn request(&self, start: Revision) -> WatchCreateRequest {
         let filters = [(self.no_put, FilterType::Noput), (self.no_delete, FilterType::Nodelete)];
         WatchCreateRequest {
             key: self.key.clone(),
             range_end: self.range_end.clone(),
-            start_revision: start,
+            start_revision: start.0,
             // Progress notifications advance the revision from which an idle watch resumes.
             progress_notify: true,
             filters: filters
@@ -61,14 +64,14 @@ impl Topic {
 pub(super) struct Batch {
     bytes: Bytes,
     /// For each event of the batch: its revision, and the offset in `bytes` at which it ends.
-    ends: Vec<(i64, usize)>,
+    ends: Vec<(Revision, usize)>,
 }
 
 /// Collects the events of a watch response from the cluster, until its last fragment has arrived.
 #[derive(Default)]
 pub(super) struct Arriving {
     bytes: BytesMut,
-    ends: Vec<(i64, usize)>,
+    ends: Vec<(Revision, usize)>,
 }
 
 impl Arriving {
@@ -79,7 +82,8 @@ impl Arriving {
             encode_key(EVENTS_FIELD, WireType::LengthDelimited, &mut self.bytes);
             encode_varint(event.encoded_len() as u64, &mut self.bytes);
             event.encode_raw(&mut self.bytes);
-            self.ends.push((event.kv.map_or(0, |pair| pair.mod_revision), self.bytes.len()));
+            let revision = Revision(event.kv.map_or(0, |pair| pair.mod_revision));
+            self.ends.push((revision, self.bytes.len()));
         }
     }
 
@@ -94,8 +98,8 @@ impl Arriving {
 
 impl Batch {
     /// The first revision after this batch.
-    pub(super) fn next(&self) -> i64 {
-        self.ends.last().map_or(0, |(revision, _)| revision + 1)
+    pub(super) fn next(&self) -> Revision {
+        self.ends.last().map_or(Revision(0), |(revision, _)| revision.next())
     }
 
     pub(super) fn len(&self) -> usize {
@@ -103,7 +107,7 @@ impl Batch {
     }
 
     /// The events from revision `start` on, in parts of less than `bytes_max`, unless a single event is larger.
-    pub(super) fn since(&self, start: i64, bytes_max: usize) -> Vec<Bytes> {
+    pub(super) fn since(&self, start: Revision, bytes_max: usize) -> Vec<Bytes> {
         let before = self.ends.partition_point(|(revision, _)| *revision < start);
         let begin = before.checked_sub(1).and_then(|last| self.ends.get(last));
         let mut parts = Vec::new();
@@ -136,14 +140,14 @@ pub(super) struct Feed {
     pub(super) state: State,
     /// The first revision from which this shared watch has, or will get, all events. `None`: it starts at the cluster's current
     /// revision, which is not known yet.
-    pub(super) begin: Option<i64>,
+    pub(super) begin: Option<Revision>,
     /// The first revision whose events have not arrived yet.
-    pub(super) next: i64,
+    pub(super) next: Revision,
     /// Whether the cluster has confirmed the creation of this shared watch at least once.
     pub(super) is_confirmed: bool,
     /// Watchers without a start revision may join this shared watch only once it has passed this revision: the cluster's revision
     /// when the watch was created or paused, or the watch's start revision if that is in the future.
-    pub(super) caught_up_after: i64,
+    pub(super) caught_up_after: Revision,
     pub(super) watchers: BTreeSet<usize>,
     pub(super) arriving: Arriving,
     window: VecDeque<Rc<Batch>>,
@@ -153,15 +157,15 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    /// Creates a feed: one watch at the cluster, which watchers share. It begins at revision `start`, or now if that is 0.
-    pub(super) fn new(topic: Topic, start: i64) -> Feed {
+    /// Creates a feed: one watch at the cluster, which watchers share. It begins at revision `start`, or [`FROM_NOW`].
+    pub(super) fn new(topic: Topic, start: Revision) -> Feed {
         Feed {
             topic,
             state: State::Opening,
-            begin: if start > 0 { Some(start) } else { None },
+            begin: if start > FROM_NOW { Some(start) } else { None },
             next: start,
             is_confirmed: false,
-            caught_up_after: i64::MAX,
+            caught_up_after: Revision(i64::MAX),
             watchers: BTreeSet::new(),
             arriving: Arriving::default(),
             window: VecDeque::new(),
@@ -170,12 +174,12 @@ impl Feed {
         }
     }
 
-    /// Whether this shared watch can serve a watcher that needs the events from revision `start` on (0: from now on).
-    pub(super) fn has(&self, start: i64) -> bool {
+    /// Whether this shared watch can serve a watcher that needs the events from revision `start` on, or [`FROM_NOW`].
+    pub(super) fn has(&self, start: Revision) -> bool {
         match (start, self.begin) {
-            (0, None) => true,
+            (FROM_NOW, None) => true,
             // A watcher without a start revision cannot share a watch that replays old events or begins in the future.
-            (0, Some(_)) => self.is_confirmed && self.next > self.caught_up_after,
+            (FROM_NOW, Some(_)) => self.is_confirmed && self.next > self.caught_up_after,
             (start, begin) => begin.is_some_and(|begin| begin <= start),
         }
     }
@@ -186,7 +190,7 @@ impl Feed {
     }
 
     /// Sequence number of the first buffered batch with events of revision `start` or later, else of the next batch to arrive.
-    pub(super) fn find(&self, start: i64) -> u64 {
+    pub(super) fn find(&self, start: Revision) -> u64 {
         self.first + self.window.partition_point(|batch| batch.next() <= start) as u64
     }
 

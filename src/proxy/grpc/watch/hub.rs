@@ -16,6 +16,7 @@ use std::task::Waker;
 
 use slab::Slab;
 use urd_api::v3::watch::{Outgoing, watched_keys};
+use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{
@@ -25,7 +26,7 @@ use urd_proto::etcdserverpb::{
 use urd_rpc::waker::WakerSlot;
 use urd_rpc::{Encoded, Status};
 
-use super::feed::{Arriving, Feed, Lagging, State, Topic};
+use super::feed::{Arriving, FROM_NOW, Feed, Lagging, State, Topic};
 use crate::grpc::namespace::Namespace;
 use crate::grpc::users::Identity;
 
@@ -41,8 +42,8 @@ pub(super) struct Watcher {
     pub(super) stream: usize,
     pub(super) id: i64,
     pub(super) feed: usize,
-    /// The first revision that the watcher has not been sent. 0: unknown until the cluster confirms the shared watch.
-    pub(super) next: i64,
+    /// The first revision that the watcher has not been sent. It may be [`FROM_NOW`] until the cluster confirms the shared watch.
+    pub(super) next: Revision,
     /// The watcher's position in its shared watch's buffer: the sequence number of the next batch of events to read.
     pub(super) batch: u64,
     /// Whether the watcher has requested progress notifications.
@@ -128,13 +129,13 @@ impl Hub {
     }
 
     /// Raises the newest revision that the proxy knows of. New watchers without a start revision begin after it.
-    pub fn raise_revision(&mut self, revision: i64) {
-        self.header.revision = self.header.revision.max(revision);
+    pub fn raise_revision(&mut self, revision: Revision) {
+        self.header.revision = self.header.revision.max(revision.0);
     }
 
     /// The newest revision that the proxy knows of.
-    pub fn revision(&self) -> i64 {
-        self.header.revision
+    pub fn revision(&self) -> Revision {
+        Revision(self.header.revision)
     }
 
     /// Adds a client's watch stream, and returns its index in `streams`. The second value is an index in `upstreams` if the
@@ -207,7 +208,7 @@ impl Hub {
             stream,
             id,
             feed: usize::MAX,
-            next: request.start_revision,
+            next: Revision(request.start_revision),
             batch: 0,
             progress: request.progress_notify,
             fragment: request.fragment,
@@ -294,11 +295,11 @@ impl Hub {
         feed.watchers.insert(key);
         let watcher = &mut self.watchers[key];
         watcher.feed = place;
-        if watcher.next == 0 && feed.is_confirmed {
+        if watcher.next == FROM_NOW && feed.is_confirmed {
             // A watcher without a start revision begins after the proxy's newest revision, which its client may have seen.
-            watcher.next = feed.next.max(self.header.revision + 1);
+            watcher.next = feed.next.max(Revision(self.header.revision).next());
         }
-        watcher.batch = if watcher.next == 0 { feed.end() } else { feed.find(watcher.next) };
+        watcher.batch = if watcher.next == FROM_NOW { feed.end() } else { feed.find(watcher.next) };
         let has_events = watcher.batch < feed.end();
         if !has_events && feed.state == State::Paused {
             self.reopen(place);
@@ -366,7 +367,7 @@ impl Hub {
             // Put the watcher at the end of its stream's queue, so that the other watchers get their turn.
             self.watchers[key].is_ready = true;
             self.streams[stream].ready.push_back(key);
-            let header = ResponseHeader { revision: batch.next() - 1, ..self.header };
+            let header = ResponseHeader { revision: batch.next().0 - 1, ..self.header };
             let head = WatchResponse { watch_id: id, header: Some(header), ..Default::default() };
             let count = parts.len();
             let responses = &mut self.streams[stream].responses;

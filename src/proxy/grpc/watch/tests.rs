@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Buf, Bytes};
 use prost::Message;
+use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use urd_proto::mvccpb::{Event, KeyValue};
@@ -184,7 +185,7 @@ fn watchers_of_the_same_keys_share_a_watch() {
     let past = hub.open(Identity::Guest, false).0;
     let now = hub.open(Identity::Guest, false).0;
     hub.create(past, &request(8));
-    hub.raise_revision(9);
+    hub.raise_revision(Revision(9));
     hub.create(now, &request(0));
     cluster.put();
     cluster.put();

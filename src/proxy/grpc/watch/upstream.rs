@@ -3,11 +3,12 @@
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
+use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchCancelRequest, WatchRequest, WatchResponse};
 use urd_rpc::Status;
 
-use super::feed::{ALL_BYTES_MAX, BATCH_BYTES_MAX, State, WINDOW_BYTES_MAX};
+use super::feed::{ALL_BYTES_MAX, BATCH_BYTES_MAX, FROM_NOW, State, WINDOW_BYTES_MAX};
 use super::hub::{Hub, NO_WATCH_ID, Watcher, make_ready};
 
 impl Hub {
@@ -64,11 +65,12 @@ impl Hub {
         let header = response.header.unwrap_or_default();
         let known = self.header.revision.max(header.revision);
         self.header = ResponseHeader { revision: known, ..header };
+        let revision = Revision(header.revision);
         if response.created {
-            return self.created(upstream, &response, header.revision);
+            return self.created(upstream, &response, revision);
         }
         if response.watch_id == NO_WATCH_ID && !response.canceled {
-            return self.progressed(upstream, header.revision);
+            return self.progressed(upstream, revision);
         }
         // Ignore a late response for a watch that the proxy has cancelled.
         let Some(&feed) = self.upstreams[upstream].open.get(&response.watch_id) else { return };
@@ -76,7 +78,7 @@ impl Hub {
             self.upstreams[upstream].open.remove(&response.watch_id);
             self.fail(feed, &response);
         } else if response.events.is_empty() {
-            self.advance(feed, header.revision);
+            self.advance(feed, revision);
             self.merge(feed);
         } else {
             let arriving = &mut self.feeds[feed].arriving;
@@ -94,7 +96,7 @@ impl Hub {
         }
     }
 
-    fn created(&mut self, key: usize, response: &WatchResponse, revision: i64) {
+    fn created(&mut self, key: usize, response: &WatchResponse, revision: Revision) {
         let upstream = &mut self.upstreams[key];
         let Some(place) = upstream.creating.pop_front().flatten() else {
             if !response.canceled {
@@ -110,18 +112,18 @@ impl Hub {
         let feed = &mut self.feeds[place];
         feed.state = State::Open(response.watch_id);
         if feed.begin.is_none() {
-            feed.begin = Some(revision + 1);
-            feed.next = revision + 1;
+            feed.begin = Some(revision.next());
+            feed.next = revision.next();
         }
         if !std::mem::replace(&mut feed.is_confirmed, true) {
-            feed.caught_up_after = if feed.next > revision + 1 { feed.next } else { revision };
+            feed.caught_up_after = if feed.next > revision.next() { feed.next } else { revision };
         }
         // Watchers without a start revision begin after the newest revision that the proxy has seen. The revision in this
         // response may be older, if it comes from a lagging member.
-        let next = feed.next.max(self.header.revision + 1);
+        let next = feed.next.max(Revision(self.header.revision).next());
         for key in feed.watchers.iter().copied().collect::<Vec<_>>() {
             let watcher = &mut self.watchers[key];
-            if watcher.next == 0 {
+            if watcher.next == FROM_NOW {
                 watcher.next = next;
             }
             self.confirm(key);
@@ -136,13 +138,13 @@ impl Hub {
         // Mark the ended watch so that no watcher joins it, and no cancel request is sent for it.
         feed.state = State::Paused;
         feed.is_confirmed = false;
-        feed.begin = Some(i64::MAX);
+        feed.begin = Some(Revision(i64::MAX));
         let topic = feed.topic.clone();
         let keys: Vec<usize> = feed.watchers.iter().copied().collect();
         let compacted = response.compact_revision;
         for key in keys {
             let watcher = &self.watchers[key];
-            if compacted > 0 && watcher.next >= compacted {
+            if compacted > 0 && watcher.next >= Revision(compacted) {
                 // A compaction ended the shared watch. This watcher needs no compacted revision, so it joins another watch.
                 self.detach(key);
                 self.join(key, topic.clone());
@@ -179,7 +181,7 @@ impl Hub {
             self.stop(place);
             let paused = &mut self.feeds[place];
             paused.state = State::Paused;
-            paused.caught_up_after = self.header.revision;
+            paused.caught_up_after = Revision(self.header.revision);
             return;
         }
         for key in &feed.watchers {
@@ -189,17 +191,17 @@ impl Hub {
     }
 
     /// Records that a shared watch has all events up to `revision`, and notifies the watchers that have requested progress.
-    fn advance(&mut self, place: usize, revision: i64) {
+    fn advance(&mut self, place: usize, revision: Revision) {
         let feed = &mut self.feeds[place];
-        feed.next = feed.next.max(revision + 1);
+        feed.next = feed.next.max(revision.next());
         let end = feed.end();
         let mut notified = Vec::new();
         for key in &feed.watchers {
             let watcher = &mut self.watchers[*key];
-            if watcher.batch < end || watcher.next > revision + 1 {
+            if watcher.batch < end || watcher.next > revision.next() {
                 continue;
             }
-            watcher.next = revision + 1;
+            watcher.next = revision.next();
             if watcher.progress {
                 notified.push((watcher.stream, watcher.id));
             }
@@ -209,14 +211,14 @@ impl Hub {
         }
     }
 
-    fn report(&mut self, stream: usize, watch_id: i64, revision: i64) {
-        let header = Some(ResponseHeader { revision, ..self.header });
+    fn report(&mut self, stream: usize, watch_id: i64, revision: Revision) {
+        let header = Some(ResponseHeader { revision: revision.0, ..self.header });
         self.respond(stream, &WatchResponse { header, watch_id, ..WatchResponse::default() });
     }
 
     /// Forwards the cluster's progress response to the clients that requested one and have read all events. The proxy does not
     /// record `revision` as reached, because etcd before 3.4.25 and 3.5.8 may report it before sending all events up to it.
-    fn progressed(&mut self, upstream: usize, revision: i64) {
+    fn progressed(&mut self, upstream: usize, revision: Revision) {
         let mut notified = Vec::new();
         for (key, stream) in &mut self.streams {
             if stream.upstream != upstream || !std::mem::take(&mut stream.wants_progress) {
@@ -226,7 +228,7 @@ impl Hub {
                 let Watcher { feed, batch, next, .. } = self.watchers[*key];
                 let feed = &self.feeds[feed];
                 let is_open = matches!(feed.state, State::Open(_));
-                is_open && batch == feed.end() && next <= revision + 1
+                is_open && batch == feed.end() && next <= revision.next()
             };
             if stream.watchers.values().all(has_all) {
                 notified.push(key);
@@ -268,7 +270,7 @@ impl Hub {
         is_running
             && to.next >= from.next
             && from.watchers.iter().all(|key| match self.watchers[*key].next {
-                0 => false,
+                FROM_NOW => false,
                 next => to.has(next),
             })
     }
