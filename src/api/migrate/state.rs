@@ -45,7 +45,8 @@ pub struct Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.all.fetch_sub(self.bytes, Relaxed);
+        let before = self.all.fetch_sub(self.bytes, Relaxed);
+        assert!(before >= self.bytes, "invariant: waiting bytes are subtracted once");
     }
 }
 

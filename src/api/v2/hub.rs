@@ -116,6 +116,10 @@ impl Hub {
                 self.by_path.remove(path);
             }
         }
+        assert!(
+            !self.watches.is_empty() || self.by_path.is_empty(),
+            "invariant: a path is listed only while it has a watch"
+        );
     }
 
     /// Takes the next queued event of the watch with the id `key`: its v2 index and its JSON.
@@ -218,6 +222,10 @@ impl Watch {
         if index < self.since || self.missed.is_some() {
             return;
         }
+        debug_assert!(
+            self.events.back().is_none_or(|(last, _)| *last < index),
+            "invariant: a watch gets each event once, in order"
+        );
         if self.events.len() < self.events_max {
             self.events.push_back((index, bytes.clone()));
         } else {

@@ -163,6 +163,7 @@ async fn send<N: Tasks>(
         u32::try_from(message.left()).expect("invariant: the size of the response is limited");
     stream.begin_message(bytes);
     let mut credit = Credit::default();
+    let mut sent = 0;
     while message.left() > 0 {
         let Some(wanted) = capacity(node, stream).await else { break };
         let granted = node.state().turns.next_part(share, &mut credit, wanted).await;
@@ -171,6 +172,12 @@ async fn send<N: Tasks>(
         let capacity = capacity.min(granted);
         let part;
         (message, part) = node.aside(lend(message, move |message| message.part(capacity))).await;
+        sent += part.len() as u64;
+        assert_eq!(
+            sent + message.left(),
+            u64::from(bytes),
+            "invariant: a response has the length that was measured"
+        );
         if !part.is_empty() {
             stream.send_part(part);
         }

@@ -137,6 +137,12 @@ fn next_message(export: &mut Export) -> Option<Encoded> {
     encode_key(BLOB_FIELD, WireType::LengthDelimited, buffer);
     encode_varint(blob_bytes as u64, buffer);
     buffer.reserve(blob_bytes);
+    let begin = buffer.len();
     export.write_next(buffer);
+    debug_assert_eq!(
+        buffer.len() - begin,
+        blob_bytes,
+        "invariant: a blob has its announced length"
+    );
     Some(message)
 }

@@ -120,6 +120,14 @@ impl Memory {
     }
 }
 
+/// Each [`Held`] and [`Decoded`] keeps the budget alive, so all of them were dropped before.
+impl Drop for Memory {
+    fn drop(&mut self) {
+        let counts = [self.used(), self.decoded.load(Relaxed), self.in_calls.load(Relaxed)];
+        debug_assert_eq!(counts, [0; 3], "invariant: the counts of memory return to zero");
+    }
+}
+
 /// The memory that one connection or one large read holds. Dropping it gives the memory back.
 #[derive(Debug)]
 pub struct Held {

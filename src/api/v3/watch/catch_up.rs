@@ -36,6 +36,7 @@ fn read(
     let mut before = 0;
     let stop = walk_changes(view, Position::first_of(last), revisions.end, |change| {
         if change.revision() != last {
+            debug_assert!(change.revision() > last, "invariant: a watcher gets revisions in order");
             last = change.revision();
             before = events.ends.len();
             if work >= sizes.read {
@@ -106,6 +107,7 @@ impl Hub {
         let Some(watcher) = self.streams[stream].watchers.get(&id) else { return true };
         let next = watcher.next;
         let fragment = watcher.fragment;
+        debug_assert!(next < self.next, "invariant: a lagging watcher is before the synced ones");
         if next < view.compacted() {
             let response = WatchResponse {
                 watch_id: id,
@@ -150,6 +152,7 @@ impl Hub {
             }
             watching.wake();
         }
+        debug_assert!(read <= self.next, "invariant: a watcher does not overtake the hub");
         self.go_on_at(member, read);
         read >= self.next
     }

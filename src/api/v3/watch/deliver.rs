@@ -18,7 +18,7 @@ use super::events::{EncodedEvents, Events};
 use super::groups::{Groups, Member};
 use super::hub::Hub;
 use super::sizes::STEP_BYTES;
-use super::stream::Progress;
+use super::stream::{Progress, State};
 
 /// Bytes of events that each watcher group may buffer even after the limit for all groups together is reached. Otherwise, at a
 /// large revision, even single-key watchers would become unsynced, and each would scan the revision again.
@@ -137,6 +137,7 @@ impl Hub {
             self.next = stop.map_or(end, Position::revision);
             delivery.groups = self.take_events(reading);
         }
+        debug_assert!(self.next > begin, "invariant: the hub reads each revision once, in order");
         self.delivery = Some(delivery);
         self.end_waits();
     }
@@ -225,6 +226,11 @@ impl Hub {
         let mut in_parts = Vec::new();
         for member in members {
             let Some(watcher) = stream.watchers.get_mut(&member.id) else { continue };
+            debug_assert_eq!(
+                watcher.state,
+                State::Synced,
+                "invariant: only synced watchers get new events"
+            );
             if watcher.next > begin {
                 // Skip a watcher that became synced after these events were read: it expects only later revisions.
                 continue;

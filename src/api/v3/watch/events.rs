@@ -55,6 +55,8 @@ impl Events {
 
     /// Freezes the events for sharing. They count in `memory` until their last response is sent.
     pub(super) fn encoded(self, memory: &Arc<Memory>) -> EncodedEvents {
+        let end = self.ends.last().copied().unwrap_or(0);
+        assert_eq!(end, self.bytes.len(), "invariant: the bytes end with the last event");
         EncodedEvents { bytes: counted(memory, self.bytes.freeze()), ends: self.ends }
     }
 }

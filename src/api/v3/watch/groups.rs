@@ -66,6 +66,10 @@ impl Groups {
         self.slab.get_mut(group as usize)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.slab.is_empty()
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = &Group> {
         self.slab.iter().map(|(_, group)| group)
     }
@@ -84,6 +88,7 @@ impl Groups {
         if left.watchers > 0 {
             return;
         }
+        assert!(left.synced.is_empty(), "invariant: a group counts its synced watchers");
         let Group { range, options, .. } = self.slab.remove(group as usize);
         match range.end {
             End::OneKey => {

@@ -154,7 +154,12 @@ impl Hub {
         for id in ids {
             self.remove(Member { stream, id });
         }
-        self.streams.remove(stream);
+        let closed = self.streams.remove(stream);
+        assert!(closed.behind.is_empty(), "invariant: only a stream's own watchers lag in it");
+        assert!(
+            !self.streams.is_empty() || self.watchers == 0,
+            "invariant: each counted watcher has a stream"
+        );
     }
 
     /// Sets the waker that is called when a watch stream has responses to send, or lagging watchers that need to catch up.
@@ -251,7 +256,8 @@ impl Hub {
             fragment: request.fragment,
             is_early: request.start_revision > view.revision().0,
         };
-        watching.watchers.insert(id, watcher);
+        let replaced = watching.watchers.insert(id, watcher);
+        assert!(replaced.is_none(), "invariant: a watch id is unique in its stream");
         watching.push(&created);
         self.watchers += 1;
         self.place(Member { stream, id });
@@ -306,6 +312,10 @@ impl Hub {
             }
             return;
         }
+        assert!(
+            self.delivery.is_none(),
+            "invariant: progress is reported after its events are queued"
+        );
         let sent = Revision(self.next.0 - 1);
         let mut watchers = watching.watchers.values().peekable();
         if watchers.peek().is_some() && watchers.all(|watcher| watcher.has_progress(sent)) {
@@ -450,6 +460,10 @@ impl Hub {
         };
         self.groups.leave(watcher.group);
         self.watchers -= 1;
+        if self.watchers == 0 {
+            assert!(self.groups.is_empty(), "invariant: a group ends with its last watcher");
+            assert!(self.waiting.is_empty(), "invariant: a removed watcher does not wait");
+        }
         true
     }
 }

@@ -128,6 +128,11 @@ impl Large {
             _ => self.kept.split_to(bytes_max),
         };
         self.left -= part.len();
+        let is_in_event = !self.kept.is_empty() || self.next.1 > 0;
+        debug_assert!(
+            self.left > 0 || !is_in_event,
+            "invariant: the measured length ends with an event"
+        );
         part
     }
 

@@ -159,10 +159,12 @@ impl Outbox {
     }
 
     pub(super) fn push_events(&mut self, part: Part, revision: Revision, watch_ids: Vec<i64>) {
+        assert!(!watch_ids.is_empty(), "invariant: queued events have a watcher");
         self.add(Queued::Events(Batch { part, revision, watch_ids, taken: 0 }));
     }
 
     pub(super) fn push_large(&mut self, large: Large) {
+        assert!(self.queue.is_empty(), "invariant: a view is pinned only in an empty outbox");
         self.add(Queued::Large(Box::new(large)));
     }
 
@@ -234,6 +236,7 @@ impl Outbox {
         }
         self.bytes -= self.queue.pop_front().as_ref().map_or(0, Queued::cost);
         if self.queue.is_empty() {
+            assert_eq!(self.bytes, 0, "invariant: an empty outbox counts no bytes");
             // Free the empty queue's allocation: watch streams are long-lived, and mostly idle.
             self.queue = VecDeque::new();
         }
