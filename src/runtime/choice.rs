@@ -128,7 +128,7 @@ impl Choice {
             (Some(uses), _) => tracing::info!(%io, %uses, "running on io_uring"),
             (None, None) => tracing::info!(%io, advice, "running on epoll"),
             (None, Some(_)) => {
-                tracing::warn!(%io, advice, "running on epoll, which is as durable as io_uring but slower");
+                tracing::warn!(%io, advice, "running on epoll, which is as durable as io_uring and about as fast");
             }
         }
     }

@@ -43,7 +43,7 @@ pub(super) fn show(page: &mut Page) {
 fn show_io(page: &mut Page) {
     let choice = runtime::choice();
     let name = "urd_io_info";
-    let help = "The interface to the kernel, uring or epoll, and how to get the faster one.";
+    let help = "The interface to the kernel, uring or epoll, and how to enable io_uring.";
     page.head(name, help, "gauge");
     page.series(name, &[("advice", &choice.advice().unwrap_or_default()), ("io", &choice.io)], 1);
 }

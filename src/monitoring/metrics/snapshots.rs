@@ -85,7 +85,7 @@ impl Snapshots {
             "Time to write and flush a snapshot of the leader, without waiting for the network.";
         page.durations(&self.flushes, "etcd_snap_db_fsync_duration_seconds", help);
         let under_way = self.under_way.load();
-        let help = "Snapshot downloads in progress. Each keeps its pages from being freed.";
+        let help = "Snapshot downloads in progress. Each keeps obsolete data files on the disk.";
         page.gauge("urd_snapshots_under_way", help, under_way.len());
         let oldest = under_way.values().min().map_or(0, |begun| begun.elapsed().as_secs());
         let help = "Seconds since the start of the oldest snapshot download in progress; 0: none.";

@@ -12,8 +12,7 @@
 //! A connection with too much work in progress ([`Calls::has_capacity`]) passes no new requests to the service, but still
 //! exchanges frames. A poll is bounded in bytes and requests, so that the shard's other connections are served, too.
 //!
-//! The codec is our own: it dominates the cost of a small request. With the `h2` crate a put took 50 % more CPU
-//! (`docs/decisions.md`).
+//! The codec is our own: it dominates the cost of a small request. `docs/decisions.md` compares it with the `h2` crate.
 
 mod calls;
 mod failure;

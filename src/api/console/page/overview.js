@@ -184,7 +184,7 @@ function space() {
     rows.forEach(([, value], index) => say(list.children[index].lastChild, value));
     const remedy = metrics.all("urd_io_info")[0]?.labels.advice;
     advice.hidden = !remedy;
-    say(advice, remedy ? `epoll is as durable as io_uring, but slower. ${remedy}.` : "");
+    say(advice, remedy ? `epoll is as durable as io_uring, and about as fast. ${remedy}.` : "");
   };
   const sizes = h("div", { class: "size" }, total, text);
   return { element: section("Data of this member", sizes, bar, list, advice), update };
