@@ -1,6 +1,17 @@
 //! What operators observe of a member or a proxy: its [`metrics`], the [`audit`] log and [`traces`].
 //!
-//! The audit log and the traces follow each call from its arrival to its response. None of the three changes a response.
+//! The audit log and the traces follow each call from its arrival to its response.
+//!
+//! # What it may know
+//!
+//! The crates whose counters it shows, up to `urd_api`, and the calls of `urd_rpc`. It knows neither `urd_net`, nor the server, nor
+//! the proxies: they pass their counters in.
+//!
+//! # What always holds
+//!
+//! - Metrics, the audit log and traces change no response.
+//! - No call waits for the audit log's file or for the collector of traces. Lines and spans that are lost are counted.
+//! - The audit log has no values and no passwords.
 
 pub mod audit;
 pub mod metrics;

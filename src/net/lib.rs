@@ -11,7 +11,12 @@
 //! service, and the response is a function call ([`urd_rpc::Reply`]). System calls dominate the cost of small calls,
 //! so all responses since the last poll are sent together.
 //!
-//! # Invariants
+//! # What it may know
+//!
+//! `urd_rpc` for calls and replies, `urd_runtime` for sockets and timers, the TLS of `urd_client`, the frames of `urd_proto`, and
+//! `urd_base`. It reaches a service only as a [`urd_rpc::Service`], and knows nothing of the member.
+//!
+//! # What always holds
 //!
 //! - Each connection's memory is bounded: requests in progress and their bytes, incomplete requests, queued responses and
 //!   unsent frames (`options.rs` has the limits). At a limit the connection reads no new requests, or refuses the newest.

@@ -2,6 +2,17 @@
 //!
 //! As in etcd, their flags are parsed by another library than a member's flags: they need two dashes, may come before
 //! `start`, and have no environment variables.
+//!
+//! # What it may know
+//!
+//! `urd_net` and `urd_rpc` towards its clients, and `urd_client` towards the cluster. It shares some decoding and encoding with
+//! `urd_api`, and metrics with `urd_monitoring`. It knows nothing of the server, and runs no member.
+//!
+//! # What always holds
+//!
+//! - The gateway does not read the data that it forwards.
+//! - The gRPC proxy forwards a request with its caller's token. Different users share no watch.
+//! - The gRPC proxy renews a lease only at a client's request.
 
 pub(crate) mod grpc;
 mod options;

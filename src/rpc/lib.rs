@@ -1,4 +1,4 @@
-//! The interface between connections (`net`) and services (`api`, `proxy`). It knows neither sockets nor the member.
+//! The interface between connections (`net`) and services (`api`, `proxy`).
 //!
 //! - A [`Service`] takes a [`Call`] or an HTTP request. The [`Scope`] of an address decides which requests it gets.
 //! - The response to a call goes to its [`Reply`]: an [`Encoded`] message, a [`ReplyStream`], or a [`Status`].
@@ -6,6 +6,17 @@
 //! - [`gateway`] translates JSON requests to calls. [`cors`] and `hosts` check the origin and host of HTTP requests.
 //! - [`fair`] has the turns of connections, and the budget of memory.
 //! - [`slow`] logs slow calls, and `counters` counts all calls.
+//!
+//! # What it may know
+//!
+//! `urd_base`, `urd_proto`, and the commands of `urd_store`, which the log of slow calls describes. It knows neither sockets, nor
+//! an executor, nor the member.
+//!
+//! # What always holds
+//!
+//! - A [`Reply`] is used once. A response to a client that has gone is dropped.
+//! - Bytes that count against the budget of memory are given back when their holder is dropped.
+//! - The `Debug` output of a [`Secret`] hides it.
 
 pub mod body;
 pub mod call;
