@@ -91,11 +91,8 @@ mod tests {
         assert!(continues(&second, &first, Revision(10)));
         assert!(!continues(&second, &first, Revision(11)));
         assert!(!continues(&first, &second, Revision(11)), "an ancestor");
-        assert!(!continues(
-            &first.branch(Timeline(3), Index(20), Revision(10)),
-            &second,
-            Revision(11)
-        ));
+        let sibling = first.branch(Timeline(3), Index(20), Revision(10));
+        assert!(!continues(&sibling, &second, Revision(11)));
         assert!(!continues(&History::new(Origin(2), Timeline(1)), &first, Revision(1)));
         let third = second.branch(Timeline(3), Index(40), Revision(30));
         assert!(continues(&third, &second, Revision(30)));
