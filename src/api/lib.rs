@@ -11,8 +11,8 @@
 //! # What it may know
 //!
 //! `urd_rpc`, the views and commands of `urd_store`, and what `urd_member` publishes. It writes snapshots with `urd_formats`, and
-//! reaches a migration's source with `urd_client`. It knows no listener and no executor of a shard: tasks, timers and proposals go
-//! through the traits of [`node`].
+//! reaches a migration's source with `urd_client`. It knows no listener and no executor of a shard: tasks, timers and proposals
+//! go through the traits of [`node`].
 //!
 //! # What always holds
 //!

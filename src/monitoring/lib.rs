@@ -4,8 +4,8 @@
 //!
 //! # What it may know
 //!
-//! The crates whose counters it shows, up to `urd_api`, and the calls of `urd_rpc`. It knows neither `urd_net`, nor the server, nor
-//! the proxies: they pass their counters in.
+//! The crates whose counters it shows, up to `urd_api`, and the calls of `urd_rpc`. It knows neither `urd_net`, nor the server,
+//! nor the proxies: they pass their counters in.
 //!
 //! # What always holds
 //!

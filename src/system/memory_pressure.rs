@@ -1,6 +1,6 @@
 //! Detects memory pressure, and reads pages of the checkpoint on threads beside the log shard's.
 //!
-//! The member's part is in [`member::prefetch`](urd_member::prefetch). Under memory pressure, the reads of clients are made
+//! The member's part is in `member::prefetch`. Under memory pressure, the reads of clients are made
 //! by threads, too, and the kernel must not read ahead: that would push out pages that are needed.
 //!
 //! Memory pressure begins after some major page faults, and lasts while the process reads pages from the disk. Prefetching looks
