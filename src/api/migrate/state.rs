@@ -45,7 +45,8 @@ pub struct Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.all.fetch_sub(self.bytes, Relaxed);
+        let before = self.all.fetch_sub(self.bytes, Relaxed);
+        assert!(before >= self.bytes, "invariant: waiting bytes are subtracted once");
     }
 }
 
@@ -55,7 +56,7 @@ pub struct Progress {
     /// The migration's phase. `None`: there is no migration, and the cluster accepts writes.
     pub phase: Option<Phase>,
     /// The revision of this member's newest published view. It is updated only during a migration.
-    pub revision: i64,
+    pub revision: Revision,
     /// During the switch from etcd to this cluster: whether the copied compactions, leases and users match etcd's.
     pub is_settled: bool,
 }
@@ -72,7 +73,7 @@ impl Migration {
     /// empty cluster before the migration begins.
     #[must_use]
     pub fn new(client: Option<Client>) -> Migration {
-        let phase = client.is_some().then_some(Phase::Copying);
+        let phase = if client.is_some() { Some(Phase::Copying) } else { None };
         let progress = watch::Sender::new(Progress { phase, ..Progress::default() });
         Migration { is_on: phase.is_some().into(), progress, client, ..Migration::default() }
     }
@@ -93,7 +94,8 @@ impl Migration {
         let bytes = bytes + FORWARDED_REQUEST_OVERHEAD_BYTES;
         let before = self.waiting.fetch_add(bytes, Relaxed);
         let waiting = Waiting { all: &self.waiting, bytes };
-        (before < FORWARDED_BYTES_MAX).then_some(waiting)
+        // If the request is refused, dropping `waiting` takes its bytes back.
+        if before < FORWARDED_BYTES_MAX { Some(waiting) } else { None }
     }
 
     /// Whether this member has had all of etcd's data at some time since its start, and so can check key and lease permissions.
@@ -119,7 +121,7 @@ impl Migration {
     /// The last error in copying from etcd, unless it is older than `FAILURE_AGE_MAX`. Only the leader has one.
     pub fn recent_failure(&self) -> Option<String> {
         let (time, text) = self.failure.borrow().clone()?;
-        (time.elapsed() < FAILURE_AGE_MAX).then_some(text)
+        if time.elapsed() < FAILURE_AGE_MAX { Some(text) } else { None }
     }
 
     pub fn progress(&self) -> Progress {
@@ -152,10 +154,11 @@ impl Migration {
         }
         let phase = match view.mirror() {
             Some(mirror) => Some(mirror.phase()),
-            None => begins.then_some(Phase::Copying),
+            None if begins => Some(Phase::Copying),
+            None => None,
         };
         let is_settled = view.mirror().is_some_and(|mirror| mirror.is_settled);
-        let next = Progress { phase, revision: view.revision().0, is_settled };
+        let next = Progress { phase, revision: view.revision(), is_settled };
         if matches!(phase, Some(Phase::Following | Phase::Switching)) {
             self.has_copied.store(true, Relaxed);
         }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures_lite::FutureExt;
+use urd_base::ids::Revision;
 use urd_base::limits;
 use urd_proto::etcdserverpb::ResponseHeader;
 use urd_rpc::fair::{Credit, Held, Share};
@@ -42,7 +43,7 @@ enum Unsent {
 }
 
 impl Unsent {
-    fn status(self, origin: Origin, revision: i64) -> Status {
+    fn status(self, origin: Origin, revision: Revision) -> Status {
         let max = limits::RESPONSE_BYTES_MAX;
         let text = match (self, origin) {
             (Self::Cancelled, _) => return CANCELLED,
@@ -69,7 +70,8 @@ impl Unsent {
 /// the memory budget is too low, such as for sorting its keys. `details` are for the log of slow calls.
 pub(super) fn answer<N: Tasks>(
     node: &Rc<N>,
-    (read, origin): (LargeRead, Origin),
+    read: LargeRead,
+    origin: Origin,
     header: ResponseHeader,
     reply: Box<dyn Reply>,
     details: impl Fn() -> Details + 'static,
@@ -77,18 +79,19 @@ pub(super) fn answer<N: Tasks>(
     let share = reply.share();
     let working = Rc::clone(node);
     let begun = Instant::now();
+    let revision = Revision(header.revision);
     let mut held = Held::until_the_end(Arc::clone(node.state().turns.memory()));
     if !held.try_set(read.held_bytes()) {
-        return reply.fail(Unsent::NoMemory.status(origin, header.revision));
+        return reply.fail(Unsent::NoMemory.status(origin, revision));
     }
     node.spawn(async move {
-        let (read, measured) = measure(&*working, (read, &mut held), &*reply, &share).await;
+        let (read, measured) = measure(&*working, read, &mut held, &*reply, &share).await;
         let held_bytes = read.held_bytes();
         if let Err(unsent) = measured {
             // Free the failed read's memory before the error is sent: the client may retry with a smaller request at once.
             discard(&*working, read, held_bytes).await;
             drop(held);
-            return reply.fail(unsent.status(origin, header.revision));
+            return reply.fail(unsent.status(origin, revision));
         }
         // Stop timing the call for the slow-call log now: the time to send the response depends on the client.
         let took = Some(begun.elapsed());
@@ -112,7 +115,8 @@ async fn discard<N: Tasks>(node: &N, unsent: impl Send + 'static, held_bytes: us
 /// Computes the response's size in steps, between which the shard does other work. Returns `read`, which then knows the size.
 async fn measure<N: Tasks>(
     node: &N,
-    (mut read, held): (LargeRead, &mut Held),
+    mut read: LargeRead,
+    held: &mut Held,
     reply: &dyn Reply,
     share: &Share,
 ) -> (LargeRead, Result<(), Unsent>) {
@@ -159,6 +163,7 @@ async fn send<N: Tasks>(
         u32::try_from(message.left()).expect("invariant: the size of the response is limited");
     stream.begin_message(bytes);
     let mut credit = Credit::default();
+    let mut sent = 0;
     while message.left() > 0 {
         let Some(wanted) = capacity(node, stream).await else { break };
         let granted = node.state().turns.next_part(share, &mut credit, wanted).await;
@@ -167,6 +172,12 @@ async fn send<N: Tasks>(
         let capacity = capacity.min(granted);
         let part;
         (message, part) = node.aside(lend(message, move |message| message.part(capacity))).await;
+        sent += part.len() as u64;
+        assert_eq!(
+            sent + message.left(),
+            u64::from(bytes),
+            "invariant: a response has the length that was measured"
+        );
         if !part.is_empty() {
             stream.send_part(part);
         }
