@@ -63,6 +63,7 @@ use crate::output::print;
 ///
 /// Exit codes are those of etcdctl: 0, success; 1, a general error, such as an unreachable cluster; 2, a login, or reading or
 /// renewing a lease, failed; 3, invalid standard input; 4, invalid value of a flag; 5, interrupted; 128, wrong arguments.
+/// `member scale` ends with 6 if a later run has taken over.
 #[derive(Debug, Parser)]
 #[command(name = "urdctl", disable_version_flag = true, infer_subcommands = true)]
 struct Cli {
