@@ -29,16 +29,19 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
     let identity = member.identity()?.as_ref().map(identity);
     let engine = member.checkpoint()?;
     let sizes = engine.statistics();
-    let store = Store::open(engine)?;
+    let mut store = Store::open(engine)?;
     let view = store.view();
     let log = member.log()?;
-    let newest = newest_history(&member, store, &log).unwrap_or_else(|_| {
-        complain("warning: the history cannot be read: run `urdutl check`");
-        None
-    });
+    // Founding sets the history and the cluster version without a log entry, so only a checkpoint would have them.
+    let founded = member.found(&log, &mut store);
+    let newest =
+        founded.and_then(|()| newest_history(&member, &store, &log)).unwrap_or_else(|_| {
+            complain("warning: the history cannot be read: run `urdutl check`");
+            None
+        });
     let status = json!({
         "identity": identity,
-        "cluster_version": cluster_version(&view, &log)?.0,
+        "cluster_version": cluster_version(&store, &log)?.0,
         "history": newest.as_ref().map(history),
         "checkpoint": (sizes.records > 0).then(|| checkpoint(&view, &sizes)),
         // Revisions and key count as of the newest checkpoint, without the later entries of the log.
@@ -53,11 +56,11 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
     Ok(output::print(&status, format, out)?)
 }
 
-/// The highest cluster version in the checkpoint and in any entry of the log, committed or not. A release that does not
+/// The highest cluster version in the store and in any entry of the log, committed or not. A release that does not
 /// support this version cannot use the data.
-fn cluster_version(view: &View, log: &Log) -> Result<Version, Failure> {
+fn cluster_version(store: &Store, log: &Log) -> Result<Version, Failure> {
     let entries = log.entries();
-    let mut highest = view.members().version();
+    let mut highest = store.members().version();
     for_each_entry(&entries, entries.first(), entries.last(), |entry| {
         highest = highest.max(raised_version(&entry.data).unwrap_or_default());
         Ok::<_, Failure>(())
@@ -77,11 +80,7 @@ fn identity(stored: &StoredIdentity) -> Value {
 }
 
 /// The history as a start would find it. Verifies the files and applies the log only if an entry after the checkpoint changes it.
-fn newest_history(
-    member: &Member,
-    mut store: Store,
-    log: &Log,
-) -> Result<Option<History>, Failure> {
+fn newest_history(member: &Member, store: &Store, log: &Log) -> Result<Option<History>, Failure> {
     let entries = log.entries();
     let first = entries.first().max(store.applied().next().0);
     let mut is_changed = false;
@@ -91,9 +90,7 @@ fn newest_history(
         Ok::<_, Failure>(())
     })?;
     if is_changed {
-        store = member.replayed()?;
-    } else {
-        member.found(log, &mut store)?;
+        return Ok(member.replayed()?.members().history().cloned());
     }
     Ok(store.members().history().cloned())
 }

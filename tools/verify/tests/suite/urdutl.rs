@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 use serde_json::Value;
+use urd_base::version::UNDERSTOOD;
 use urd_proto::etcdserverpb as pb;
 
 use crate::harness::grpc::put_request;
@@ -299,6 +300,29 @@ async fn every_damaged_page_and_missing_file_is_reported() {
     well(&["check"], data);
 }
 
+fn wait_for_newest_version(server: &Server) {
+    let newest = format!("\"urdcluster\":{}", UNDERSTOOD.highest);
+    wait_for("the newest cluster version", READY_TIMEOUT, || {
+        let page = crate::harness::http::get(&server.endpoint(), "/version").ok()?;
+        page.body.find(&newest)
+    });
+}
+
+#[test]
+fn status_has_the_cluster_version_before_the_first_checkpoint() {
+    if only_urd("its directory is its own") {
+        return;
+    }
+    let mut server = Server::start_fresh(Program::Subject);
+    wait_for_newest_version(&server);
+    server.kill();
+    // The kill may have torn the last write, which gives a warning.
+    let printed = urdutl(&["status", "-w", "json"], server.data_directory());
+    let status: Value = serde_json::from_str(&printed.stdout).expect(&printed.stderr);
+    assert_eq!(status["checkpoint"], Value::Null, "{status}");
+    assert_eq!(status["cluster_version"], UNDERSTOOD.highest.0, "{status}");
+}
+
 /// The tests of upgrades have a downgrade that works.
 #[tokio::test]
 async fn a_downgrade_is_refused_after_the_cluster_version_was_raised() {
@@ -306,12 +330,7 @@ async fn a_downgrade_is_refused_after_the_cluster_version_was_raised() {
         return;
     }
     let Filled { mut server, .. } = filled().await;
-    wait_for("the newest cluster version", READY_TIMEOUT, || {
-        let page = crate::harness::http::get(&server.endpoint(), "/version").ok()?;
-        page.body
-            .contains(&format!("\"urdcluster\":{}", urd_base::version::UNDERSTOOD.highest))
-            .then_some(())
-    });
+    wait_for_newest_version(&server);
     server.kill();
     let data = server.data_directory();
     let before = files(server.data_directory());
