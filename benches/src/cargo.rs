@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use urd_tools::process::Child;
+use urd_tools::server;
 
 /// Limit of a release build.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -79,18 +80,9 @@ pub fn run(command: &mut Command, timeout: Duration) -> io::Result<()> {
     }
 }
 
-/// The file of a program, given by its path or by its name on the search path.
-pub fn find(program: &Path) -> Option<PathBuf> {
-    if program.components().count() > 1 {
-        return program.is_file().then(|| program.to_path_buf());
-    }
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|directory| directory.join(program)).find(|p| p.is_file())
-}
-
 /// etcd, given by its path or by its name on the search path.
 pub fn etcd(path: &Path) -> io::Result<Program> {
-    let found = find(path).ok_or_else(|| {
+    let found = server::find(path).ok_or_else(|| {
         let path = path.display();
         let advice = "apt-get install etcd-server, or give --etcd PATH";
         io::Error::new(io::ErrorKind::NotFound, format!("there is no etcd at {path}: {advice}"))
@@ -114,14 +106,6 @@ pub fn urd(path: Option<&Path>) -> io::Result<Program> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn programs_are_found_by_name_and_by_path() {
-        let shell = find(Path::new("sh")).unwrap();
-        assert_eq!(find(&shell), Some(shell));
-        assert_eq!(find(Path::new("no-such-program")), None);
-        assert_eq!(find(Path::new("./no-such-program")), None);
-    }
 
     #[test]
     fn repository_is_the_workspace() {

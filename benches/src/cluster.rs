@@ -11,9 +11,8 @@ use tempfile::TempDir;
 use urd_proto::etcdserverpb::StatusResponse;
 use urd_tools::certificates::Certificates;
 use urd_tools::grpc::endpoint::Endpoint;
-use urd_tools::member::Member;
+use urd_tools::member::{self, Member};
 use urd_tools::runtime::Executor;
-use urd_tools::tls::{ClientTls, HTTP_2};
 use urd_tools::{members, process};
 
 /// etcd reads all its keys at a start.
@@ -121,11 +120,13 @@ impl Cluster {
         let certificates = match security {
             Security::Plain => None,
             Security::Tls => {
-                members.iter_mut().for_each(|member| member.tls = true);
                 let names = members.iter().map(|member| member.name.as_str());
                 Some(Certificates::create(&directory.path().join("tls"), names)?)
             }
         };
+        for member in &mut members {
+            member.certificates.clone_from(&certificates);
+        }
         Member::join(&mut members);
         let flags =
             flags.iter().map(|flag| (*flag).to_owned()).chain(program.flags.clone()).collect();
@@ -150,10 +151,7 @@ impl Cluster {
     }
 
     fn launch(&mut self, nth: usize) -> io::Result<()> {
-        let member = &mut self.members[nth];
-        let tls =
-            self.certificates.as_ref().map_or(Vec::new(), |all| all.member_flags(&member.name));
-        member.launch(&self.program.path, &[tls, self.flags.clone()].concat())
+        self.members[nth].launch(&self.program.path, &self.flags)
     }
 
     fn wait_until_healthy(&mut self, nth: usize) -> io::Result<()> {
@@ -192,12 +190,7 @@ impl Cluster {
 
     /// The endpoints for clients in this process.
     pub fn connections(&self) -> io::Result<Vec<Endpoint>> {
-        let tls = match &self.certificates {
-            None => ClientTls::none(HTTP_2),
-            Some(certificates) => certificates.client().load(HTTP_2).map_err(io::Error::other)?,
-        };
-        let endpoints = self.endpoints().into_iter();
-        endpoints.map(|text| Endpoint::new(&text, &tls).map_err(io::Error::other)).collect()
+        member::endpoints(&self.members)
     }
 
     /// CPU time of all members since their last start.
@@ -258,11 +251,15 @@ impl Cluster {
 
     /// Sends SIGTERM to all members at once, starts them again, and waits for a leader.
     pub fn restart_all(&mut self) -> io::Result<()> {
-        self.members.iter().for_each(Member::terminate);
+        for member in &self.members {
+            member.terminate();
+        }
         for mut child in self.members.iter_mut().filter_map(|member| member.child.take()) {
             child.wait(STOP_TIMEOUT)?;
         }
-        (0..self.members.len()).try_for_each(|nth| self.launch(nth))?;
+        for nth in 0..self.members.len() {
+            self.launch(nth)?;
+        }
         (0..self.members.len()).try_for_each(|nth| self.wait_until_healthy(nth))
     }
 
@@ -296,7 +293,7 @@ impl Cluster {
                 wanted = leader.and_then(|leader| Some(statuses[leader].as_ref()?.raft_index));
             }
             let applied = statuses[nth].as_ref()?.raft_applied_index;
-            (applied >= wanted?).then_some(())
+            if applied >= wanted? { Some(()) } else { None }
         })
     }
 

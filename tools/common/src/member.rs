@@ -1,15 +1,19 @@
-//! Members of a cluster as child processes, for tests, `torture` and benches.
+//! Members of a cluster as processes. Tests, `torture`, the benches and `localcluster` all launch them with [`Member`].
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
+use crate::certificates::Certificates;
+use crate::grpc::endpoint::Endpoint;
 use crate::ports;
 use crate::process::Child;
 use crate::server;
+use crate::tls::{ClientTls, HTTP_2};
 
 const HEALTH_INTERVAL: Duration = Duration::from_millis(20);
 const LOG_LINES_SHOWN: usize = 15;
@@ -18,16 +22,20 @@ const LOG_LINES_SHOWN: usize = 15;
 #[derive(Debug)]
 pub struct Member {
     pub name: String,
-    /// Whether the member uses TLS for clients and peers.
-    pub tls: bool,
+    /// The certificates with which the member uses TLS for clients and peers. `None` without TLS.
+    pub certificates: Option<Certificates>,
     /// `HOST:PORT` for clients.
     pub client: String,
     /// `HOST:PORT` for peers.
     pub peer: String,
+    /// The peer URL to advertise. `None`: the one at which the member listens.
+    pub advertised_peer_url: Option<String>,
     /// A command through which the server is started, such as `ip netns exec NAME`. May be empty. See [`server::command`].
     pub through: Vec<String>,
-    /// `--initial-cluster` and `--initial-cluster-state`.
-    pub initial: (String, &'static str),
+    /// The value of `--initial-cluster`.
+    pub initial_cluster: String,
+    /// The value of `--initial-cluster-state`: `new` or `existing`.
+    pub initial_state: &'static str,
     pub data: PathBuf,
     /// The file with the member's output, from all its starts.
     pub log: PathBuf,
@@ -35,44 +43,75 @@ pub struct Member {
     pub paused: bool,
 }
 
+/// The name of member `nth`, counted from 0: `infra1`, `infra2` and so on.
+pub fn name(nth: usize) -> String {
+    format!("infra{}", nth + 1)
+}
+
+/// The value of `--initial-cluster` that lists `members`.
+pub fn initial_cluster(members: &[Member]) -> String {
+    members.iter().map(Member::initial_part).collect::<Vec<_>>().join(",")
+}
+
+/// The endpoints at which clients in this process reach the `members` of one cluster.
+pub fn endpoints(members: &[Member]) -> io::Result<Vec<Endpoint>> {
+    let tls = match members.iter().find_map(|member| member.certificates.as_ref()) {
+        Some(certificates) => certificates.client().load(HTTP_2).map_err(io::Error::other)?,
+        None => ClientTls::none(HTTP_2),
+    };
+    let endpoint = |member: &Member| Endpoint::new(&member.client_url(), &tls);
+    members.iter().map(endpoint).collect::<Result<_, _>>().map_err(io::Error::other)
+}
+
 impl Member {
-    /// Member `nth`, counted from 0, named `infra1` and so on, on free ports of 127.0.0.1. Data and log are in
-    /// `directory`.
+    /// Member `nth`, counted from 0, on free ports of 127.0.0.1. Data and log are in `directory`.
     pub fn new(directory: &Path, nth: usize) -> Member {
-        let name = format!("infra{}", nth + 1);
-        let address = || format!("127.0.0.1:{}", ports::free());
+        Member::on_ports(directory, &name(nth), ports::free(), ports::free())
+    }
+
+    /// A member on these ports of 127.0.0.1. Its data are in `directory/NAME`, and its log is `directory/NAME.log`.
+    pub fn on_ports(directory: &Path, name: &str, client_port: u16, peer_port: u16) -> Member {
         Member {
-            tls: false,
-            client: address(),
-            peer: address(),
+            name: name.to_owned(),
+            certificates: None,
+            client: format!("127.0.0.1:{client_port}"),
+            peer: format!("127.0.0.1:{peer_port}"),
+            advertised_peer_url: None,
             through: Vec::new(),
-            initial: (String::new(), "new"),
-            data: directory.join(&name),
+            initial_cluster: String::new(),
+            initial_state: "new",
+            data: directory.join(name),
             log: directory.join(format!("{name}.log")),
             child: None,
             paused: false,
-            name,
         }
     }
 
     /// Sets `--initial-cluster` of all `members`, so that they start as one new cluster.
     pub fn join(members: &mut [Member]) {
-        let all: Vec<String> = members.iter().map(Member::initial_part).collect();
+        let all = initial_cluster(members);
         for member in members {
-            member.initial = (all.join(","), "new");
+            member.initial_cluster.clone_from(&all);
         }
+    }
+
+    /// Makes the next starts join the running cluster that `initial_cluster` lists.
+    pub fn join_existing(&mut self, initial_cluster: String) {
+        self.initial_cluster = initial_cluster;
+        self.initial_state = "existing";
     }
 
     pub fn client_url(&self) -> String {
         self.url(&self.client)
     }
 
+    /// The peer URL that the member advertises.
     pub fn peer_url(&self) -> String {
-        self.url(&self.peer)
+        self.advertised_peer_url.clone().unwrap_or_else(|| self.url(&self.peer))
     }
 
     fn url(&self, address: &str) -> String {
-        format!("{}://{address}", if self.tls { "https" } else { "http" })
+        format!("{}://{address}", if self.certificates.is_some() { "https" } else { "http" })
     }
 
     /// The member's `NAME=PEER_URL` in `--initial-cluster`.
@@ -80,22 +119,59 @@ impl Member {
         format!("{}={}", self.name, self.peer_url())
     }
 
-    /// Starts `program` with the member's flags and with `arguments`.
-    pub fn launch(&mut self, program: &Path, arguments: &[String]) -> io::Result<()> {
-        assert!(self.child.is_none(), "{} still runs", self.name);
+    /// The member's name, directory, URLs and first cluster: the names of etcd's flags, with their values.
+    pub fn settings(&self) -> [(&'static str, String); 7] {
+        [
+            ("name", self.name.clone()),
+            ("data-dir", self.data.display().to_string()),
+            ("listen-client-urls", self.client_url()),
+            ("advertise-client-urls", self.client_url()),
+            ("listen-peer-urls", self.url(&self.peer)),
+            ("initial-advertise-peer-urls", self.peer_url()),
+            ("initial-cluster", self.initial_cluster.clone()),
+        ]
+    }
+
+    /// The [settings](Member::settings) in the form `--name=value`.
+    pub fn flags(&self) -> [String; 7] {
+        self.settings().map(|(name, value)| format!("--{name}={value}"))
+    }
+
+    /// The command that runs `program` in the log's directory, with the member's flags and then `arguments`.
+    pub fn command(&self, program: &Path, arguments: &[String]) -> Command {
         let mut command = server::command(program, &self.through);
-        let urls = [self.client_url(), self.peer_url()];
-        let urls = urls.each_ref().map(String::as_str);
-        command
-            .args(server::flags(&self.name, &self.data, urls, &self.initial.0))
-            .arg(format!("--initial-cluster-state={}", self.initial.1))
-            .args(arguments);
-        server::log_to(&mut command, &self.log)?;
+        command.args(self.flags()).arg(format!("--initial-cluster-state={}", self.initial_state));
+        if let Some(certificates) = &self.certificates {
+            command.args(certificates.member_flags(&self.name));
+        }
+        command.args(arguments);
         if let Some(directory) = self.log.parent() {
             command.current_dir(directory);
         }
-        self.child = Some(Child::spawn(&mut command)?);
+        command
+    }
+
+    /// Starts `program` with the member's flags and with `arguments`.
+    pub fn launch(&mut self, program: &Path, arguments: &[String]) -> io::Result<()> {
+        self.spawn(&mut self.command(program, arguments))
+    }
+
+    /// Starts `command` as the member's process, and appends its output to the log.
+    pub fn spawn(&mut self, command: &mut Command) -> io::Result<()> {
+        assert!(self.child.is_none(), "{} still runs", self.name);
+        server::log_to(command, &self.log)?;
+        self.child = Some(Child::spawn(command)?);
         Ok(())
+    }
+
+    /// Waits for the end of the member's process. Fails if there is none, or if it still runs after `timeout`.
+    pub fn wait_exit(&mut self, timeout: Duration) -> io::Result<ExitStatus> {
+        let Some(child) = &mut self.child else { return Err(self.failure("it does not run")) };
+        let Some(status) = child.wait(timeout)? else {
+            return Err(self.failure(&format!("it did not end within {timeout:?}")));
+        };
+        self.child = None;
+        Ok(status)
     }
 
     /// Whether the member's process runs, paused or not.
@@ -125,8 +201,12 @@ impl Member {
 
     /// The error `reason`, with the end of the member's log.
     pub fn failure(&self, reason: &str) -> io::Error {
-        let log = server::log_end(&self.log, LOG_LINES_SHOWN).unwrap_or_default();
-        io::Error::other(format!("{}: {reason}\n{log}", self.name))
+        io::Error::other(format!("{}: {reason}\n{}", self.name, self.log_end(LOG_LINES_SHOWN)))
+    }
+
+    /// The last `lines` lines of the member's log. Empty if it is unreadable.
+    pub fn log_end(&self, lines: usize) -> String {
+        server::log_end(&self.log, lines).unwrap_or_default()
     }
 
     /// Sends SIGKILL and waits for the process to exit. Returns the time of the signal, since freeing its memory delays the exit.

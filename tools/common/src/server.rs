@@ -28,6 +28,15 @@ pub fn built(program: &str) -> io::Result<PathBuf> {
     Err(io::Error::new(ErrorKind::NotFound, text))
 }
 
+/// The file of a program, given by its path or by its name in `PATH`.
+pub fn find(program: &Path) -> Option<PathBuf> {
+    if program.components().count() > 1 {
+        return Some(program.to_owned()).filter(|file| file.is_file());
+    }
+    let path = env::var_os("PATH")?;
+    env::split_paths(&path).map(|directory| directory.join(program)).find(|file| file.is_file())
+}
+
 /// The command that starts `program`, through another command if `through` is not empty, such as `ip netns exec NAME`. The server
 /// does not inherit the `ETCD_*` variables of this process.
 pub fn command(program: &Path, through: &[String]) -> Command {
@@ -49,24 +58,6 @@ pub fn log_to(command: &mut Command, log: &Path) -> io::Result<()> {
         file.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", log.display())))?;
     command.stdout(file.try_clone()?).stderr(file);
     Ok(())
-}
-
-/// Flags of etcd and Urd for a member that listens at the URLs that it advertises.
-pub fn flags(
-    name: &str,
-    data: &Path,
-    [client, peer]: [&str; 2],
-    initial_cluster: &str,
-) -> Vec<String> {
-    vec![
-        format!("--name={name}"),
-        format!("--data-dir={}", data.display()),
-        format!("--listen-client-urls={client}"),
-        format!("--advertise-client-urls={client}"),
-        format!("--listen-peer-urls={peer}"),
-        format!("--initial-advertise-peer-urls={peer}"),
-        format!("--initial-cluster={initial_cluster}"),
-    ]
 }
 
 /// Requests `/health` from a server at `address` without TLS. An error says why the server is not healthy. A member is
@@ -104,6 +95,14 @@ pub fn log_end(log: &Path, lines: usize) -> io::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn programs_are_found_by_name_and_by_path() {
+        let shell = find(Path::new("sh")).unwrap();
+        assert_eq!(find(&shell), Some(shell));
+        assert_eq!(find(Path::new("no-such-program")), None);
+        assert_eq!(find(Path::new("./no-such-program")), None);
+    }
 
     #[test]
     fn health_is_read_in_both_forms() {

@@ -14,11 +14,9 @@ pub(crate) fn run(dir: &Path, out: &mut impl Write) -> Result<(), Failure> {
         return Err(Failure::Refused(format!("{} runs; stop it first", member.name)));
     }
     // Remove only the cluster's own files: the directory may contain files of the user.
-    for nth in 0..members.len() {
-        let data = cluster.data_dir(nth);
-        unless_missing(fs::remove_dir_all(&data)).map_err(Failure::at(&data))?;
-        let log = cluster.log(nth);
-        unless_missing(fs::remove_file(&log)).map_err(Failure::at(&log))?;
+    for member in cluster.launchers() {
+        unless_missing(fs::remove_dir_all(&member.data)).map_err(Failure::at(&member.data))?;
+        unless_missing(fs::remove_file(&member.log)).map_err(Failure::at(&member.log))?;
     }
     let certificates = cluster.dir.join(TLS_DIR);
     unless_missing(fs::remove_dir_all(&certificates)).map_err(Failure::at(&certificates))?;

@@ -10,7 +10,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use urd_tools::certificates::Certificates;
-use urd_tools::tls::{ClientTls, HTTP_2};
+use urd_tools::member;
 
 pub(crate) const STATE_FILE: &str = "cluster.json";
 pub(crate) const LOCK_FILE: &str = "lock";
@@ -51,15 +51,8 @@ impl Member {
     }
 
     pub(crate) fn client_url(&self) -> String {
-        format!("{}://127.0.0.1:{}", self.scheme(), self.client_port)
-    }
-
-    pub(crate) fn peer_url(&self) -> String {
-        format!("{}://127.0.0.1:{}", self.scheme(), self.peer_port)
-    }
-
-    fn scheme(&self) -> &'static str {
-        if self.tls { "https" } else { "http" }
+        let scheme = if self.tls { "https" } else { "http" };
+        format!("{scheme}://127.0.0.1:{}", self.client_port)
     }
 }
 
@@ -133,23 +126,32 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn data_dir(&self, nth: usize) -> PathBuf {
-        self.dir.join(&self.settings.members[nth].name)
+    /// The files, URLs and flags of all members, in the order of `settings.members`.
+    pub(crate) fn launchers(&self) -> Vec<member::Member> {
+        let launcher = |stored: &Member| member::Member {
+            certificates: self.certificates(),
+            ..member::Member::on_ports(
+                &self.dir,
+                &stored.name,
+                stored.client_port,
+                stored.peer_port,
+            )
+        };
+        let mut launchers: Vec<_> = self.settings.members.iter().map(launcher).collect();
+        member::Member::join(&mut launchers);
+        launchers
     }
 
     pub(crate) fn log(&self, nth: usize) -> PathBuf {
-        self.dir.join(format!("{}.log", self.settings.members[nth].name))
+        self.launchers().swap_remove(nth).log
     }
 
     /// The cluster's certificates if it uses TLS.
     pub(crate) fn certificates(&self) -> Option<Certificates> {
-        let tls = self.settings.members.iter().any(|member| member.tls);
-        tls.then(|| Certificates::at(&self.dir.join(TLS_DIR)))
-    }
-
-    pub(crate) fn client_tls(&self) -> Result<ClientTls, Failure> {
-        let Some(certificates) = self.certificates() else { return Ok(ClientTls::none(HTTP_2)) };
-        certificates.client().load(HTTP_2).map_err(|error| Failure::Failed(error.to_string()))
+        if !self.settings.members.iter().any(|member| member.tls) {
+            return None;
+        }
+        Some(Certificates::at(&self.dir.join(TLS_DIR)))
     }
 }
 

@@ -47,37 +47,18 @@ impl Cluster {
     /// Starts the stopped member with the index `nth`. Its process outlives this program.
     pub(crate) fn launch(&mut self, nth: usize) -> Result<(), Failure> {
         let program = self.settings.server.clone();
-        let mut command = server::command(&program, &[]);
-        let logged = server::log_to(&mut command, &self.log(nth));
+        let member = &self.launchers()[nth];
+        let mut arguments = vec!["--initial-cluster-token=localcluster".to_owned()];
+        arguments.extend_from_slice(&self.settings.flags);
+        let mut command = member.command(&program, &arguments);
+        let logged = server::log_to(&mut command, &member.log);
         logged.map_err(|error| Failure::Failed(error.to_string()))?;
-        command
-            .args(self.arguments(nth))
-            .current_dir(&self.dir)
-            // A separate process group keeps Ctrl-C in the terminal from reaching the member.
-            .process_group(0);
+        // A separate process group keeps Ctrl-C in the terminal from reaching the member.
+        command.process_group(0);
         let child = command.spawn().map_err(Failure::at(&program))?;
         let process = Process::of_child(child.id(), &program);
         self.settings.members[nth].process = process;
         self.save()
-    }
-
-    /// The command line of member `nth`: its name, directory, URLs and certificates, then the user's flags for all members.
-    fn arguments(&self, nth: usize) -> Vec<String> {
-        let members = &self.settings.members;
-        let all: Vec<_> =
-            members.iter().map(|one| format!("{}={}", one.name, one.peer_url())).collect();
-        let member = &members[nth];
-        let client = member.client_url();
-        let peer = member.peer_url();
-        let data = self.data_dir(nth);
-        let mut arguments = server::flags(&member.name, &data, [&client, &peer], &all.join(","));
-        arguments.push("--initial-cluster-state=new".into());
-        arguments.push("--initial-cluster-token=localcluster".into());
-        if let Some(certificates) = self.certificates() {
-            arguments.extend(certificates.member_flags(&member.name));
-        }
-        arguments.extend(self.settings.flags.iter().cloned());
-        arguments
     }
 
     /// Waits until the members with the indexes `places` respond and know a leader.
@@ -121,6 +102,9 @@ impl Cluster {
         }
         let leads = members::leader(answers.iter().map(|answer| answer.as_ref()?.as_ref().ok()));
         // The cluster is ready only if a running member says that it leads: the leader that followers report may have ended.
-        Ok(places.first().filter(|_| leads.is_none()).map(|&nth| (nth, "nobody leads".into())))
+        if leads.is_some() {
+            return Ok(None);
+        }
+        Ok(places.first().map(|&nth| (nth, "nobody leads".into())))
     }
 }

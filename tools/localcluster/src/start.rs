@@ -4,14 +4,13 @@ use crate::cluster::{Cluster, Member, Settings, TLS_DIR};
 use crate::failure::Failure;
 use crate::process::State;
 use clap::value_parser;
-use std::env;
 use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use urd_tools::certificates::Certificates;
 use urd_tools::flags::seconds;
-use urd_tools::server::built;
+use urd_tools::{member, server};
 
 /// Client port of infra1. infra2 has 22379, infra3 32379, and so on. A member's peer port is its client port plus 1.
 /// So infra1 to infra3 have the ports of etcd's Procfile.
@@ -115,7 +114,7 @@ impl Args {
             (None, 0) => PORT_WELL_KNOWN,
             (None, _) => PORT_WELL_KNOWN + (nth + 1) * PORT_STEP_WELL_KNOWN,
         };
-        let name = format!("infra{}", nth + 1);
+        let name = member::name(nth.into());
         Member { name, client_port, peer_port: client_port + 1, tls: self.tls, process: None }
     }
 
@@ -140,20 +139,18 @@ impl Args {
 }
 
 fn server_beside_us() -> Result<PathBuf, Failure> {
-    let server = built("urd").and_then(fs::canonicalize);
+    let server = server::built("urd").and_then(fs::canonicalize);
     server.map_err(|error| Failure::Refused(format!("{error}, or name a server with --server")))
 }
 
 /// Finds a program by its path, or by its name in `PATH`. Resolves symlinks, so that the result matches `/proc/PID/exe`.
 fn find_server(program: &Path) -> Result<PathBuf, Failure> {
-    let by_path = program.components().count() > 1;
-    let search = if by_path { None } else { env::var_os("PATH") };
-    let directories = search.iter().flat_map(env::split_paths);
-    let mut candidates = directories.map(|dir| dir.join(program)).chain([program.to_path_buf()]);
-    match candidates.find(|file| file.is_file()) {
-        Some(file) => fs::canonicalize(&file).map_err(Failure::at(&file)),
-        None => Err(Failure::Refused(format!("--server={}: no such program", program.display()))),
+    // A name that is not in `PATH` may be that of a file in the working directory.
+    let file = server::find(program).unwrap_or_else(|| program.to_owned());
+    if !file.is_file() {
+        return Err(Failure::Refused(format!("--server={}: no such program", program.display())));
     }
+    fs::canonicalize(&file).map_err(Failure::at(&file))
 }
 
 #[cfg(test)]

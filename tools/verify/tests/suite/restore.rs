@@ -175,7 +175,7 @@ async fn a_cluster_is_restored_from_a_backup_of_etcd() {
             file,
             &format!("--name={}", member.name),
             &format!("--data-dir={}", member.data.display()),
-            &format!("--initial-cluster={}", member.initial.0),
+            &format!("--initial-cluster={}", member.initial_cluster),
             &format!("--initial-advertise-peer-urls=http://{}", member.peer),
         ]));
         assert!(restored.starts_with(&format!("restored revision {revision} with ")), "{restored}");

@@ -5,17 +5,16 @@ use std::time::{Duration, Instant};
 
 use urd_proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, MemberAddRequest, MemberAddResponse, MemberListRequest,
-    MemberListResponse, MemberRemoveRequest, MemberRemoveResponse, MoveLeaderRequest,
-    MoveLeaderResponse, RangeRequest, RangeResponse, StatusResponse,
+    MemberListResponse, MoveLeaderRequest, MoveLeaderResponse, RangeRequest, RangeResponse,
+    StatusResponse,
 };
 use urd_runtime::Timer;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::unary::{UnaryError, call};
 use urd_tools::lab::disk;
 use urd_tools::lab::network::Network;
-use urd_tools::member::Member;
+use urd_tools::member::{self, Member, name};
 use urd_tools::members;
-use urd_tools::server::log_end;
 
 /// Time for members to recover after the last fault.
 pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,10 +25,6 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes left free on a full disk.
 const BYTES_LEFT: u64 = 256 << 10;
 const LOG_LINES_SHOWN: usize = 20;
-
-pub(crate) fn name(nth: usize) -> String {
-    format!("infra{}", nth + 1)
-}
 
 pub(crate) struct Cluster {
     pub(crate) members: Vec<Member>,
@@ -59,7 +54,7 @@ impl Cluster {
             let mut member = Member::new(directory, nth);
             // A small disk is mounted there, if this run can do that.
             let own = directory.join(&member.name);
-            disks.push(own.is_dir().then(|| own.clone()));
+            disks.push(if own.is_dir() { Some(own.clone()) } else { None });
             std::fs::create_dir_all(&own).map_err(|error| error.to_string())?;
             member.data = own.join("data");
             if let Some(network) = &network {
@@ -68,8 +63,7 @@ impl Cluster {
             members.push(member);
         }
         Member::join(&mut members);
-        let parsed = members.iter().map(|member| member.client.parse::<Endpoint>());
-        let endpoints = parsed.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
+        let endpoints = member::endpoints(&members).map_err(|error| error.to_string())?;
         let filled = vec![false; count];
         let programs = vec![urd; count];
         Ok(Cluster { members, endpoints, network, disks, filled, programs, arguments })
@@ -119,7 +113,7 @@ impl Cluster {
     }
 
     pub(crate) fn log_end(&self, nth: usize) -> String {
-        log_end(&self.members[nth].log, LOG_LINES_SHOWN).unwrap_or_default()
+        self.members[nth].log_end(LOG_LINES_SHOWN)
     }
 
     pub(crate) fn fill(&mut self, nth: usize) -> Result<(), String> {
@@ -250,11 +244,7 @@ impl Cluster {
                 Ok(list) => {
                     let found = list.members.iter().find(|member| member.peer_ur_ls.contains(&url));
                     let Some(member) = found else { return Ok(()) };
-                    let request = MemberRemoveRequest { id: member.id };
-                    let path = "/etcdserverpb.Cluster/MemberRemove";
-                    let removed: Result<MemberRemoveResponse, _> =
-                        call(&self.endpoints[by], path, &request, CHANGE_TIMEOUT).await;
-                    match removed {
+                    match members::remove(&self.endpoints[by], member.id, CHANGE_TIMEOUT).await {
                         Ok(_) => return Ok(()),
                         Err(error) => error,
                     }
@@ -281,8 +271,8 @@ impl Cluster {
             if let Ok(list) = &list
                 && list.members.iter().any(|member| member.peer_ur_ls.contains(&url))
             {
-                let parts: Vec<String> = self.members.iter().map(Member::initial_part).collect();
-                self.members[nth].initial = (parts.join(","), "existing");
+                let all = member::initial_cluster(&self.members);
+                self.members[nth].join_existing(all);
                 return Ok(());
             }
             if Instant::now() >= deadline {

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 use fastrand::Rng;
 use urd_runtime::Timer;
+use urd_tools::member::name;
 
-use crate::cluster::{Cluster, POLL_INTERVAL, SETTLE_TIMEOUT, name};
+use crate::cluster::{Cluster, POLL_INTERVAL, SETTLE_TIMEOUT};
 use crate::record::Record;
 
 /// The members find damage that no read meets within seconds.

@@ -8,9 +8,10 @@ use fastrand::Rng;
 use urd_proto::etcdserverpb::{CompactionRequest, DefragmentRequest, DefragmentResponse};
 use urd_runtime::{self as runtime, Timer};
 use urd_tools::grpc::unary::call;
+use urd_tools::member::name;
 use urd_verify::checkers::history::ClientRequest;
 
-use crate::cluster::{Cluster, SETTLE_TIMEOUT, name};
+use crate::cluster::{Cluster, SETTLE_TIMEOUT};
 use crate::line::Line;
 use crate::record::Record;
 

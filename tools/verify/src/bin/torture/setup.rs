@@ -70,7 +70,7 @@ impl Setup {
         }
         setup.namespaces = Some(Namespaces::create(KIND, members)?);
         for nth in 0..members {
-            let name = crate::cluster::name(nth);
+            let name = urd_tools::member::name(nth);
             match Disk::mount(setup.directory.path(), &name, DISK_BYTES) {
                 Ok(disk) => setup.disks.push(disk),
                 Err(error) => {

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use urd_runtime::Timer;
+use urd_tools::member::name;
 
-use crate::cluster::{Cluster, SETTLE_TIMEOUT, name};
+use crate::cluster::{Cluster, SETTLE_TIMEOUT};
 use crate::record::Record;
 
 /// Time with load after each replacement. Requests that were sent before its end belong to it.

@@ -9,11 +9,12 @@ use bytes::Bytes;
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_proto::mvccpb::Event;
 use urd_runtime::Timer;
+use urd_tools::member::name;
 use urd_verify::checkers::history::{Answer, ClientRequest, Operation, Response, Timeline};
 use urd_verify::checkers::watching::Truth;
 use urd_verify::checkers::{Violation, leases as lease_checker, linearizability, watching};
 
-use crate::cluster::{Cluster, POLL_INTERVAL, SETTLE_TIMEOUT, name};
+use crate::cluster::{Cluster, POLL_INTERVAL, SETTLE_TIMEOUT};
 use crate::leases;
 use crate::line::Line;
 use crate::record::{Collected, Record};

@@ -13,7 +13,8 @@ use tempfile::TempDir;
 use urd_base::version::UNDERSTOOD;
 use urd_proto::etcdserverpb as pb;
 use urd_tools::member::Member;
-use urd_tools::server::{health, log_end};
+use urd_tools::members::is_leader;
+use urd_tools::server::health;
 
 use super::{
     Client, LOG_LINES_SHOWN, Network, Program, READY_TIMEOUT, directory_on_disk, http,
@@ -98,7 +99,9 @@ impl Cluster {
             cluster.make();
         }
         Member::join(&mut cluster.members);
-        cluster.members.iter().for_each(prepare);
+        for member in &cluster.members {
+            prepare(member);
+        }
         for name in cluster.names() {
             cluster.launch(&name);
         }
@@ -173,10 +176,7 @@ impl Cluster {
     /// Waits for its end.
     pub(crate) fn wait_exit(&mut self, name: &str) {
         let place = self.place(name);
-        let child = self.members[place].child.as_mut().expect("the member runs");
-        let status = child.wait(SETTLE_TIMEOUT).expect("wait for a child");
-        assert!(status.is_some(), "{name} did not end within {SETTLE_TIMEOUT:?}");
-        self.members[place].child = None;
+        self.members[place].wait_exit(SETTLE_TIMEOUT).unwrap_or_else(|error| panic!("{error}"));
     }
 
     /// Sends SIGSTOP. The sockets stay open.
@@ -221,7 +221,7 @@ impl Cluster {
     pub(crate) fn make_stranger(&mut self, known: &str) -> String {
         let known = self.members[self.place(known)].initial_part();
         let member = self.make();
-        member.initial = (format!("{known},{}", member.initial_part()), "existing");
+        member.join_existing(format!("{known},{}", member.initial_part()));
         member.name.clone()
     }
 
@@ -271,7 +271,7 @@ impl Cluster {
     pub(crate) fn wait_for_version(&self, expected: u64) {
         for name in self.names() {
             wait_for("the cluster version to be raised", SETTLE_TIMEOUT, || {
-                (self.version(&name) == Some(expected)).then_some(())
+                self.version(&name).filter(|version| *version == expected)
             });
         }
     }
@@ -301,8 +301,7 @@ impl Cluster {
         for member in self.members.iter().filter(|m| m.child.is_some() && !m.paused) {
             let status = tokio::time::timeout(SEARCH_TIMEOUT, self.status(&member.name)).await;
             let Ok(Some(status)) = status else { continue };
-            let own = status.header.map_or(0, |header| header.member_id);
-            if own != 0 && own == status.leader && status.raft_term > term {
+            if is_leader(&status) && status.raft_term > term {
                 leader = Some(member.name.clone());
                 term = status.raft_term;
             }
@@ -385,29 +384,14 @@ impl Cluster {
         });
         let initial = initial.collect::<Vec<_>>().join(",");
         let place = self.place(&name);
-        self.members[place].initial = (initial, "existing");
+        self.members[place].join_existing(initial);
         self.launch(&name);
         (name, new.id)
     }
 
     /// Adds a learner through `by`, starts it without data, and waits until it has caught up.
     pub(crate) async fn add_learner(&mut self, by: &str) -> String {
-        let member = self.make();
-        let name = member.name.clone();
-        let peer = member.peer_url();
-        let request = pb::MemberAddRequest {
-            peer_ur_ls: vec![peer.clone()],
-            is_learner: true,
-            ..pb::MemberAddRequest::default()
-        };
-        let answer: pb::MemberAddResponse =
-            self.change(by, "/etcdserverpb.Cluster/MemberAdd", request).await;
-        let known = &self.members[self.place(by)];
-        let initial = format!("{},{name}={peer}", known.initial_part());
-        assert_eq!(answer.members.len(), 2);
-        let place = self.place(&name);
-        self.members[place].initial = (initial, "existing");
-        self.launch(&name);
+        let (name, _) = self.join(by, true, false).await;
         let begun = Instant::now();
         while self.status(&name).await.is_none() {
             assert!(begun.elapsed() < SETTLE_TIMEOUT, "the learner does not answer");
@@ -495,7 +479,7 @@ impl Drop for Cluster {
         for member in &mut self.members {
             member.kill();
             if std::thread::panicking() {
-                let end = log_end(&member.log, LOG_LINES_SHOWN).unwrap_or_default();
+                let end = member.log_end(LOG_LINES_SHOWN);
                 eprintln!("---- the end of {}'s log\n{end}\n----", member.name);
             }
         }

@@ -152,16 +152,12 @@ pub(crate) fn store_bytes(data: &std::path::Path) -> u64 {
 }
 
 fn installed(program: &str, package: &str) -> PathBuf {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path)
-        .map(|directory| directory.join(program))
-        .find(|file| file.is_file())
-        .unwrap_or_else(|| {
-            panic!(
-                "this test compares with Debian's {program}, which is not installed: \
+    urd_tools::server::find(Path::new(program)).unwrap_or_else(|| {
+        panic!(
+            "this test compares with Debian's {program}, which is not installed: \
                  run `apt-get install -y --no-install-recommends {package}`"
-            )
-        })
+        )
+    })
 }
 
 /// Runs this program again within `outer`, with only the test at `path` (`module_path!()` and its name).

@@ -2,11 +2,13 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
+use std::slice;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal};
 use tempfile::TempDir;
+use urd_tools::member::Member;
 use urd_tools::process::Child;
 use urd_tools::server;
 
@@ -120,23 +122,23 @@ impl Launch {
 
     /// Adds arguments for a cluster of one member on free ports.
     pub(crate) fn member(mut self, name: &str, data: &Path) -> Self {
-        let url = || format!("http://127.0.0.1:{}", ports::free());
-        let client = url();
-        let peer = url();
-        let initial = format!("{name}={peer}");
-        self.arguments.extend(server::flags(name, data, [&client, &peer], &initial));
+        let mut member = Member::on_ports(data, name, ports::free(), ports::free());
+        member.data = data.to_owned();
+        Member::join(slice::from_mut(&mut member));
+        self.arguments.extend(member.flags());
         self
     }
 
     /// Starts it and waits until it answers.
     pub(crate) fn start(self) -> Server {
         let directory = (self.make_directory)();
-        let log = directory.path().join("stderr.log");
-        let data = self.data_directory.clone().unwrap_or_else(|| directory.path().join("data"));
-        let client_port = ports::free();
-        let peer_port = ports::free();
-        let mut server =
-            Server { launch: self, child: None, client_port, peer_port, data, log, directory };
+        let member = Member {
+            data: self.data_directory.clone().unwrap_or_else(|| directory.path().join("data")),
+            log: directory.path().join("stderr.log"),
+            advertised_peer_url: self.advertised_peer_url.clone(),
+            ..Member::on_ports(directory.path(), &self.name, ports::free(), ports::free())
+        };
+        let mut server = Server { launch: self, member, directory };
         server.start();
         server
     }
@@ -179,11 +181,7 @@ pub(crate) struct Ended {
 #[derive(Debug)]
 pub(crate) struct Server {
     launch: Launch,
-    child: Option<Child>,
-    client_port: u16,
-    peer_port: u16,
-    data: PathBuf,
-    log: PathBuf,
+    member: Member,
     directory: TempDir,
 }
 
@@ -195,15 +193,15 @@ impl Server {
 
     /// `HOST:PORT` for clients.
     pub(crate) fn endpoint(&self) -> String {
-        format!("127.0.0.1:{}", self.client_port)
+        self.member.client.clone()
     }
 
     pub(crate) fn peer_endpoint(&self) -> String {
-        format!("127.0.0.1:{}", self.peer_port)
+        self.member.peer.clone()
     }
 
     pub(crate) fn data_directory(&self) -> &Path {
-        &self.data
+        &self.member.data
     }
 
     /// A directory for the test, removed with the server.
@@ -213,49 +211,35 @@ impl Server {
 
     /// Panics if it does not run.
     pub(crate) fn pid(&self) -> Pid {
-        self.child.as_ref().expect("the server runs").pid()
+        self.member.child.as_ref().expect("the server runs").pid()
     }
 
     /// Its output so far.
     pub(crate) fn log(&self) -> String {
-        String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
+        String::from_utf8_lossy(&std::fs::read(&self.member.log).unwrap_or_default()).into_owned()
     }
 
     /// Fails the test if the process has ended by itself.
     pub(crate) fn assert_running(&mut self, after: &str) {
-        let child = self.child.as_mut().expect("the server was started");
-        let status = child.ended().expect("wait for a child");
-        if let Some(status) = status {
-            self.child = None;
-            panic!(
-                "{after}: the server ended by itself ({status}); the end of its log:\n{}",
-                self.log_tail()
-            );
+        let child = self.member.child.as_mut().expect("the server was started");
+        if let Some(status) = child.ended().expect("wait for a child") {
+            self.member.child = None;
+            panic!("{after}: {}", self.member.failure(&format!("it ended by itself ({status})")));
         }
     }
 
     /// Sends SIGKILL.
     pub(crate) fn kill(&mut self) {
-        assert!(self.child.take().is_some(), "the server runs");
+        assert!(self.member.child.take().is_some(), "the server runs");
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        self.child.as_ref().expect("the server runs").signal(signal);
+        self.member.child.as_ref().expect("the server runs").signal(signal);
     }
 
     /// Waits for its end. Panics after `timeout`.
     pub(crate) fn wait_exit(&mut self, timeout: Duration) -> ExitStatus {
-        let status = self.child.as_mut().expect("the server runs").wait(timeout);
-        match status.expect("wait for a child") {
-            Some(status) => {
-                self.child = None;
-                status
-            }
-            None => panic!(
-                "the server did not end within {timeout:?}; the end of its log:\n{}",
-                self.log_tail()
-            ),
-        }
+        self.member.wait_exit(timeout).unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Adds arguments for the next starts, after those of the harness.
@@ -265,7 +249,7 @@ impl Server {
 
     /// Starts it again with the same directory and ports. Returns the time until it was healthy.
     pub(crate) fn restart(&mut self) -> Duration {
-        assert!(self.child.is_none(), "the server still runs");
+        assert!(self.member.child.is_none(), "the server still runs");
         let begin = Instant::now();
         self.start();
         begin.elapsed()
@@ -277,8 +261,8 @@ impl Server {
                 return;
             }
             // New ports. A single member may change its advertised URLs.
-            self.client_port = ports::free();
-            self.peer_port = ports::free();
+            self.member.client = format!("127.0.0.1:{}", ports::free());
+            self.member.peer = format!("127.0.0.1:{}", ports::free());
         }
         if let Err(text) = self.attempt() {
             panic!("{text}");
@@ -287,13 +271,13 @@ impl Server {
 
     /// Starts once. Returns an error if a port is in use, and panics for any other failure.
     fn attempt(&mut self) -> Result<(), String> {
+        Member::join(slice::from_mut(&mut self.member));
         let mut command = self.launch.command();
         self.hand_over_settings(&mut command);
         command.args(self.launch.program.io_flag()).args(&self.launch.later_arguments);
         command.current_dir(self.directory.path());
         let before = self.log().len();
-        server::log_to(&mut command, &self.log).expect("open a file of ours");
-        self.child = Some(Child::spawn(&mut command).expect("start a server"));
+        self.member.spawn(&mut command).expect("start a server");
         let endpoint = self.endpoint();
         assert!(
             !NEVER_READY.load(Ordering::SeqCst),
@@ -302,7 +286,7 @@ impl Server {
         // Such a server is not healthy until it has copied etcd, and tests act before that.
         let migrates = self.launch.arguments.iter().any(|it| it.starts_with("--migrate-from="));
         let ended = try_wait_for(READY_TIMEOUT, || {
-            let child = self.child.as_mut()?;
+            let child = self.member.child.as_mut()?;
             if let Some(status) = child.ended().expect("wait for a child") {
                 return Some(Err(status));
             }
@@ -310,14 +294,14 @@ impl Server {
                 true => super::http::get(&endpoint, "/livez").is_ok_and(|it| it.status == 200),
                 false => server::health(&endpoint).is_ok(),
             };
-            is_up.then_some(Ok(()))
+            if is_up { Some(Ok(())) } else { None }
         });
         let Some(ended) = ended else {
             NEVER_READY.store(true, Ordering::SeqCst);
             panic!("{command:?}\nwas not healthy within {READY_TIMEOUT:?}");
         };
         let Err(status) = ended else { return Ok(()) };
-        self.child = None;
+        self.member.child = None;
         let log = self.log();
         let fresh = log.get(before..).unwrap_or(&log);
         let text = format!("{command:?}\nended at its start ({status}):\n{fresh}");
@@ -328,25 +312,11 @@ impl Server {
         }
     }
 
-    fn settings(&self) -> Vec<(&'static str, String)> {
-        let client = self.endpoint();
-        let peer = self.peer_endpoint();
-        let advertised = &self.launch.advertised_peer_url;
-        let advertised = advertised.clone().unwrap_or_else(|| format!("http://{peer}"));
-        let name = &self.launch.name;
-        vec![
-            ("name", name.clone()),
-            ("data-dir", self.data.display().to_string()),
-            (self.launch.client_flag, format!("http://{client}")),
-            ("advertise-client-urls", format!("http://{client}")),
-            ("listen-peer-urls", format!("http://{peer}")),
-            ("initial-cluster", format!("{name}={advertised}")),
-            ("initial-advertise-peer-urls", advertised),
-        ]
-    }
-
     fn hand_over_settings(&self, command: &mut Command) {
-        let settings = self.settings();
+        let settings = self.member.settings().map(|(name, value)| match name {
+            "listen-client-urls" => (self.launch.client_flag, value),
+            _ => (name, value),
+        });
         match self.launch.form {
             Form::Flags => {
                 command.args(settings.iter().map(|(name, value)| format!("--{name}={value}")));
@@ -370,17 +340,14 @@ impl Server {
             }
         }
     }
-
-    fn log_tail(&self) -> String {
-        server::log_end(&self.log, LOG_LINES_SHOWN).unwrap_or_default()
-    }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.child = None;
+        self.member.child = None;
         if std::thread::panicking() {
-            eprintln!("---- the end of {:?}'s log\n{}\n----", self.launch.program, self.log_tail());
+            let end = self.member.log_end(LOG_LINES_SHOWN);
+            eprintln!("---- the end of {:?}'s log\n{end}\n----", self.launch.program);
         }
     }
 }

@@ -85,7 +85,7 @@ pub(super) fn index_at(endpoint: &str) -> u64 {
 #[derive(Debug)]
 #[expect(dead_code, reason = "they are only held")]
 enum Servers {
-    One(Server),
+    One(Box<Server>),
     Three(Cluster),
 }
 
@@ -107,7 +107,7 @@ impl Pair {
             launch.start()
         });
         let endpoints = (etcd.endpoint(), subject.endpoint());
-        Pair::of([Servers::One(etcd), Servers::One(subject)], endpoints)
+        Pair::of([Servers::One(Box::new(etcd)), Servers::One(Box::new(subject))], endpoints)
     }
 
     /// Starts three members of each, and uses a follower.
