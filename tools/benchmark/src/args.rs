@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
+use urd_client::tls;
 use urd_tools::flags::duration;
 use urd_tools::login::{Credentials, Secret, ask_password};
-use urd_tools::tls::{ClientTls, TlsFlags};
+use urd_tools::tls::ClientTls;
 
 use crate::generate::{check_key_size, key, value};
 
@@ -209,14 +210,14 @@ pub(crate) struct Limits {
 
 impl Common {
     pub(crate) fn tls(&self, protocol: &'static [u8]) -> Result<ClientTls, String> {
-        let flags = TlsFlags {
-            ca_file: self.cacert.clone(),
-            cert_file: self.cert.clone(),
-            key_file: self.key.clone(),
-            skip_verification: self.insecure_skip_tls_verify,
-            ..TlsFlags::default()
+        let settings = tls::Settings {
+            trusted_ca_file: self.cacert.clone(),
+            client_cert_file: self.cert.clone(),
+            client_key_file: self.key.clone(),
+            skip_server_verification: self.insecure_skip_tls_verify,
+            ..tls::Settings::default()
         };
-        flags.load(protocol).map_err(|error| error.to_string())
+        ClientTls::load(&settings, protocol).map_err(|error| error.to_string())
     }
 
     /// The credentials of `--user` and `--password`. Prompts for the password if only a name is given.

@@ -15,9 +15,10 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use urd_client::tls::Settings;
 use urd_client::tls::authority::{Authority, CertificateRequest, Issued};
 
-use crate::tls::TlsFlags;
+use crate::tls::{ClientTls, HTTP_2, TlsError};
 
 const HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 const CLIENT: &str = "client";
@@ -106,10 +107,15 @@ impl Certificates {
         ]
     }
 
-    /// The TLS flags with which this crate's clients use the client certificate.
-    pub fn client(&self) -> TlsFlags {
-        let [ca, cert, key] = self.client_files().map(|(_, path)| Some(path));
-        TlsFlags { ca_file: ca, cert_file: cert, key_file: key, ..TlsFlags::default() }
+    /// Loads the client certificate for this crate's gRPC clients.
+    pub fn client_tls(&self) -> Result<ClientTls, TlsError> {
+        let settings = Settings {
+            trusted_ca_file: Some(self.certificate(CLIENT_CA)),
+            client_cert_file: Some(self.certificate(CLIENT)),
+            client_key_file: Some(self.key(CLIENT)),
+            ..Settings::default()
+        };
+        ClientTls::load(&settings, HTTP_2)
     }
 }
 
@@ -122,13 +128,12 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
-    use crate::tls::HTTP_2;
 
     #[test]
     fn created_files_can_be_loaded() {
         let root = tempfile::tempdir().unwrap();
         let made = Certificates::create(root.path(), ["a", "b"].into_iter()).unwrap();
-        made.client().load(HTTP_2).unwrap();
+        made.client_tls().unwrap();
         assert_eq!(fs::read_dir(root.path()).unwrap().count(), 2 * 2 + 2 + 2 * 4);
         let key = fs::metadata(root.path().join("a-peer.key")).unwrap();
         assert_eq!(key.permissions().mode() & 0o777, 0o600);

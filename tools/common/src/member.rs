@@ -56,7 +56,7 @@ pub fn initial_cluster(members: &[Member]) -> String {
 /// The endpoints at which clients in this process reach the `members` of one cluster.
 pub fn endpoints(members: &[Member]) -> io::Result<Vec<Endpoint>> {
     let tls = match members.iter().find_map(|member| member.certificates.as_ref()) {
-        Some(certificates) => certificates.client().load(HTTP_2).map_err(io::Error::other)?,
+        Some(certificates) => certificates.client_tls().map_err(io::Error::other)?,
         None => ClientTls::none(HTTP_2),
     };
     let endpoint = |member: &Member| Endpoint::new(&member.client_url(), &tls);

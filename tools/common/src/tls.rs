@@ -1,35 +1,17 @@
 //! TLS of the tools, with etcdctl's flags and rules.
 //!
-//! [`urd_client::tls`] reads the files, as for the server. The system's certificate authorities are trusted unless `--cacert`
-//! names others.
+//! The flags fill the same [`Settings`] as those of the server, and [`urd_client::tls`] reads the files. The system's certificate
+//! authorities are trusted unless `--cacert` names others.
 
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig};
 use urd_client::call::causes;
 pub use urd_client::connect::Encryption;
-use urd_client::tls::{ALERT_RECEIVED, Error, Failure, Flaw, Identity, ServerDomain, Settings};
+use urd_client::tls::{ALERT_RECEIVED, Error, Failure, Flaw, Identity, Settings};
 
 use crate::target::{Security, Target};
-
-/// Values of the flags for TLS.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TlsFlags {
-    /// `--cacert`: the CA certificates that verify servers. `None` uses those of the system.
-    pub ca_file: Option<PathBuf>,
-    /// `--cert`: the client's certificate.
-    pub cert_file: Option<PathBuf>,
-    /// `--key`: the private key of the client's certificate.
-    pub key_file: Option<PathBuf>,
-    /// `--insecure-skip-tls-verify`: accept any certificate.
-    pub skip_verification: bool,
-    /// The domain that server certificates must name instead of the host, if the endpoints came from SRV discovery.
-    pub domain: Option<String>,
-    /// `--insecure-transport=false`: use TLS for endpoints without a scheme too.
-    pub secure_by_default: bool,
-}
 
 /// The loaded TLS configuration with which a command-line tool connects to its endpoints.
 #[derive(Clone, Debug)]
@@ -55,36 +37,39 @@ pub const HTTP_2: &[u8] = b"h2";
 /// ALPN name of HTTP/1.1.
 pub const HTTP_1: &[u8] = b"http/1.1";
 
-impl TlsFlags {
-    /// Reads the certificate and key files that the flags name.
-    pub fn load(&self, protocol: &'static [u8]) -> Result<ClientTls, TlsError> {
-        let is_set = *self != TlsFlags::default();
-        let configured = if is_set { Some(self.config(protocol)?) } else { None };
-        Ok(ClientTls { configured, plain: Arc::default(), protocol })
+/// Reads the certificate and key files of `settings`.
+fn config(settings: &Settings, protocol: &[u8]) -> Result<Arc<ClientConfig>, TlsError> {
+    let identity = Identity::load(settings)?;
+    // Fail early for a CA file without certificates: every handshake would fail, with an error that does not name the file.
+    let empty = identity.warnings().into_iter().find(|it| matches!(it.flaw, Flaw::Empty(_)));
+    if let Some(warning) = empty
+        && !settings.skip_server_verification
+    {
+        return Err(Error::from(warning).into());
     }
-
-    fn config(&self, protocol: &[u8]) -> Result<Arc<ClientConfig>, TlsError> {
-        let settings = Settings {
-            client_cert_file: self.cert_file.clone(),
-            client_key_file: self.key_file.clone(),
-            trusted_ca_file: self.ca_file.clone(),
-            skip_server_verification: self.skip_verification,
-            server_domain: self.domain.clone().map(|name| ServerDomain { name, is_required: true }),
-            ..Settings::default()
-        };
-        let identity = Identity::load(&settings)?;
-        // Fail early for a CA file without certificates: every handshake would fail, with an error that does not name the file.
-        let empty = identity.warnings().into_iter().find(|it| matches!(it.flaw, Flaw::Empty(_)));
-        if let Some(warning) = empty.filter(|_| !self.skip_verification) {
-            return Err(Error::from(warning).into());
-        }
-        let mut config = (*identity.client()).clone();
-        config.alpn_protocols = vec![protocol.to_vec()];
-        Ok(Arc::new(config))
-    }
+    let mut config = (*identity.client()).clone();
+    config.alpn_protocols = vec![protocol.to_vec()];
+    Ok(Arc::new(config))
 }
 
 impl ClientTls {
+    /// Reads the files of `settings`. Endpoints without a scheme use TLS if any setting differs from its default.
+    pub fn load(settings: &Settings, protocol: &'static [u8]) -> Result<ClientTls, TlsError> {
+        if *settings == Settings::default() {
+            return Ok(ClientTls::none(protocol));
+        }
+        ClientTls::load_secure(settings, protocol)
+    }
+
+    /// Reads the files of `settings`. Endpoints without a scheme use TLS, as with `--insecure-transport=false`.
+    pub fn load_secure(
+        settings: &Settings,
+        protocol: &'static [u8],
+    ) -> Result<ClientTls, TlsError> {
+        let configured = Some(config(settings, protocol)?);
+        Ok(ClientTls { configured, plain: Arc::default(), protocol })
+    }
+
     /// Settings without any TLS flags: only endpoints that require TLS use it.
     pub fn none(protocol: &'static [u8]) -> ClientTls {
         ClientTls { configured: None, plain: Arc::default(), protocol }
@@ -115,7 +100,7 @@ impl ClientTls {
                 if let Some(config) = self.plain.get() {
                     return Ok(Some(config.clone()));
                 }
-                let config = TlsFlags::default().config(self.protocol)?;
+                let config = config(&Settings::default(), self.protocol)?;
                 Ok(Some(self.plain.get_or_init(|| config).clone()))
             }
         }
@@ -187,8 +172,8 @@ mod tests {
     #[test]
     fn schemes_and_flags_decide_together() {
         let none = ClientTls::none(HTTP_2);
-        let skip = TlsFlags { skip_verification: true, ..TlsFlags::default() };
-        let set = skip.load(HTTP_2).unwrap();
+        let skip = Settings { skip_server_verification: true, ..Settings::default() };
+        let set = ClientTls::load(&skip, HTTP_2).unwrap();
         for (endpoint, without_flags, with_flags) in [
             ("a:1", false, true),
             ("http://a:1", false, false),
@@ -220,11 +205,12 @@ mod tests {
 
     #[test]
     fn wrong_files_are_named() {
-        let flags = TlsFlags { ca_file: Some("/no/such".into()), ..TlsFlags::default() };
-        let error = flags.load(HTTP_2).unwrap_err().to_string();
+        let settings = Settings { trusted_ca_file: Some("/no/such".into()), ..Settings::default() };
+        let error = ClientTls::load(&settings, HTTP_2).unwrap_err().to_string();
         assert!(error.contains("/no/such"), "{error}");
-        let flags = TlsFlags { cert_file: Some("/no/such".into()), ..TlsFlags::default() };
-        let error = flags.load(HTTP_2).unwrap_err().to_string();
+        let settings =
+            Settings { client_cert_file: Some("/no/such".into()), ..Settings::default() };
+        let error = ClientTls::load(&settings, HTTP_2).unwrap_err().to_string();
         assert_eq!(
             error,
             "cannot set up TLS: KeyFile and CertFile must both be present[key: , cert: /no/such]"

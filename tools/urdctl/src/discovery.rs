@@ -1,6 +1,7 @@
 //! Endpoints from SRV records, by etcdctl's rules: `--discovery-srv`, `--discovery-srv-name`, `--insecure-discovery`.
 
 use urd_client::dns::{self, Found, Server};
+use urd_client::tls::ServerDomain;
 
 /// The service name in the SRV records of the members' client ports.
 const SERVICE: &str = "etcd-client";
@@ -17,8 +18,12 @@ pub struct Discovery {
 }
 
 impl Discovery {
-    pub fn required_name(&self) -> Option<String> {
-        (!self.is_insecure).then(|| self.domain.clone())
+    /// The domain that the servers' certificates must name. `None` with `--insecure-discovery`.
+    pub fn server_domain(&self) -> Option<ServerDomain> {
+        if self.is_insecure {
+            return None;
+        }
+        Some(ServerDomain { name: self.domain.clone(), is_required: true })
     }
 
     /// The servers' URLs in the order in which to try them. Blocks for DNS lookups.

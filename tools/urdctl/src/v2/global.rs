@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use urd_client::tls;
 use urd_tools::login::{Credentials, Secret};
-use urd_tools::tls::{ClientTls, HTTP_1, TlsFlags};
+use urd_tools::tls::{ClientTls, HTTP_1};
 
 use crate::discovery::Discovery;
 use crate::failure::Failure;
@@ -112,14 +113,14 @@ impl Global {
             let variable = std::env::var_os(variable).map(PathBuf::from);
             flag.clone().or(variable).filter(|path| !path.as_os_str().is_empty())
         };
-        let flags = TlsFlags {
-            ca_file: file(&self.ca_file, "ETCDCTL_CA_FILE"),
-            cert_file: file(&self.cert_file, "ETCDCTL_CERT_FILE"),
-            key_file: file(&self.key_file, "ETCDCTL_KEY_FILE"),
-            domain: self.discovery().and_then(|discovery| discovery.required_name()),
-            ..TlsFlags::default()
+        let settings = tls::Settings {
+            trusted_ca_file: file(&self.ca_file, "ETCDCTL_CA_FILE"),
+            client_cert_file: file(&self.cert_file, "ETCDCTL_CERT_FILE"),
+            client_key_file: file(&self.key_file, "ETCDCTL_KEY_FILE"),
+            server_domain: self.discovery().and_then(|discovery| discovery.server_domain()),
+            ..tls::Settings::default()
         };
-        flags.load(HTTP_1).map_err(Failure::error)
+        ClientTls::load(&settings, HTTP_1).map_err(Failure::error)
     }
 
     pub(super) fn credentials(&self) -> Result<Credentials, Failure> {

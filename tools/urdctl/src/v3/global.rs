@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use crate::discovery::Discovery;
 use clap::{ArgAction, Args};
+use urd_client::tls;
 use urd_tools::login::{Credentials, Secret};
-use urd_tools::tls::{ClientTls, TlsFlags};
+use urd_tools::tls::ClientTls;
 
 use super::print::{Format, Printer};
 use crate::failure::Failure;
@@ -108,15 +109,19 @@ impl Global {
 
     /// The TLS settings from the flags. `protocol` is the ALPN name to offer.
     pub(crate) fn tls(&self, protocol: &'static [u8]) -> Result<ClientTls, Failure> {
-        let flags = TlsFlags {
-            ca_file: file("cacert", self.cacert.as_deref())?,
-            cert_file: file("cert", self.cert.as_deref())?,
-            key_file: file("key", self.key.as_deref())?,
-            skip_verification: self.insecure_skip_tls_verify,
-            secure_by_default: !self.insecure_transport,
-            domain: self.discovery().and_then(|discovery| discovery.required_name()),
+        let settings = tls::Settings {
+            trusted_ca_file: file("cacert", self.cacert.as_deref())?,
+            client_cert_file: file("cert", self.cert.as_deref())?,
+            client_key_file: file("key", self.key.as_deref())?,
+            skip_server_verification: self.insecure_skip_tls_verify,
+            server_domain: self.discovery().and_then(|discovery| discovery.server_domain()),
+            ..tls::Settings::default()
         };
-        flags.load(protocol).map_err(Failure::bad_arguments)
+        let loaded = match self.insecure_transport {
+            true => ClientTls::load(&settings, protocol),
+            false => ClientTls::load_secure(&settings, protocol),
+        };
+        loaded.map_err(Failure::bad_arguments)
     }
 
     pub(crate) fn credentials(&self) -> Result<Credentials, Failure> {

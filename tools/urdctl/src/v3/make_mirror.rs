@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{ArgAction, Args};
+use urd_client::tls;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::mvccpb::event::EventType;
 use urd_tools::login::Secret;
-use urd_tools::tls::{ClientTls, HTTP_2, TlsFlags};
+use urd_tools::tls::{ClientTls, HTTP_2};
 
 use super::client::Client;
 use super::global::{Global, credentials, file};
@@ -125,14 +126,17 @@ async fn report(copied: Rc<Cell<u64>>) {
 }
 
 fn destination_tls(args: &MakeMirrorArgs) -> Result<ClientTls, Failure> {
-    let flags = TlsFlags {
-        ca_file: file("dest-cacert", args.dest_cacert.as_deref())?,
-        cert_file: file("dest-cert", args.dest_cert.as_deref())?,
-        key_file: file("dest-key", args.dest_key.as_deref())?,
-        secure_by_default: !args.dest_insecure_transport,
-        ..TlsFlags::default()
+    let settings = tls::Settings {
+        trusted_ca_file: file("dest-cacert", args.dest_cacert.as_deref())?,
+        client_cert_file: file("dest-cert", args.dest_cert.as_deref())?,
+        client_key_file: file("dest-key", args.dest_key.as_deref())?,
+        ..tls::Settings::default()
     };
-    flags.load(HTTP_2).map_err(Failure::bad_arguments)
+    let loaded = match args.dest_insecure_transport {
+        true => ClientTls::load(&settings, HTTP_2),
+        false => ClientTls::load_secure(&settings, HTTP_2),
+    };
+    loaded.map_err(Failure::bad_arguments)
 }
 
 impl Mirror {
