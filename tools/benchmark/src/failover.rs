@@ -11,11 +11,11 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use urd_tools::grpc::connection::{Connection, ConnectionError};
-use urd_tools::grpc::dial::Dial;
+use urd_tools::grpc::connection::ConnectionError;
+use urd_tools::grpc::dial::{Connected, Dial};
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::status::{CallError, Code};
-use urd_tools::grpc::transport::{Transport, TransportError};
+use urd_tools::grpc::transport::TransportError;
 use urd_tools::grpc::unary::UnaryError;
 use urd_tools::members;
 use urd_tools::runtime::Timer;
@@ -120,18 +120,14 @@ impl Failover {
     }
 
     /// Tries once to connect: to the leader with `--target-leader`, else to the endpoint after `dial`'s in `plan.places`.
-    pub(crate) async fn connect<T>(
-        &self,
-        dial: &Dial,
-    ) -> Result<(Dial, Transport, Connection<T>), String> {
+    pub(crate) async fn connect<T>(&self, dial: &Dial) -> Result<(Dial, Connected<T>), String> {
         let place = match self.plan.target_leader {
             true => self.leader().await?,
             false => self.place_after(dial),
         };
         let (_, dial) = &self.plan.places[place];
-        let (transport, connection) =
-            dial.connect_briefly().await.map_err(|error| error.to_string())?;
-        Ok((dial.clone(), transport, connection))
+        let connected = dial.connect_briefly().await.map_err(|error| error.to_string())?;
+        Ok((dial.clone(), connected))
     }
 
     /// The endpoint that follows `dial`'s in the list of all endpoints, round-robin.

@@ -55,6 +55,11 @@ pub(crate) fn below(random: u64, bound: u64) -> u64 {
     ((u128::from(random) * u128::from(bound)) >> 64) as u64
 }
 
+/// The size of part `nth` if `total` is divided into `parts`. The first parts get the remainder.
+pub(crate) fn share(total: u64, parts: u64, nth: u64) -> u64 {
+    if nth < total % parts { total / parts + 1 } else { total / parts }
+}
+
 fn printable(random: u64) -> u8 {
     const LETTERS: &[u8] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789";
     LETTERS[below(random, LETTERS.len() as u64) as usize]

@@ -2,7 +2,8 @@
 //!
 //! A client is one of these: an open call, a request that waits for capacity on its connection, or (with `--rate`) an entry
 //! in the thread's list of idle clients. So one wake-up, one receive and one send serve all clients whose responses
-//! arrived together.
+//! arrived together. The [`Channel`](urd_tools::grpc::channel::Channel) of the scenarios would cost each request two allocations
+//! and a task switch.
 //!
 //! After the loss of a connection its open calls fail and are counted. Its clients continue with further requests,
 //! which wait for the next connection for at most the dial timeout. After that the connection and its clients end. With
@@ -13,6 +14,7 @@
 use crate::arrivals::{Arrival, Arrivals, Claim};
 use crate::failover::{self, Failover, FailoverPlan, TryElsewhere};
 use crate::record::Record;
+use crate::start::{LinePlan, round_robin};
 use crate::workload::Workload;
 use futures_lite::FutureExt;
 use std::cell::{Cell, RefCell};
@@ -22,23 +24,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
-use urd_tools::grpc::channel::remember;
+use urd_tools::grpc::channel::{RECEIVES_PER_TURN, remember};
 use urd_tools::grpc::connection::{Connection, Finished, Keep};
-use urd_tools::grpc::dial::Dial;
+use urd_tools::grpc::dial::{Connected, Dial};
 use urd_tools::grpc::status::{CallError, RETRIES_MAX};
 use urd_tools::grpc::transport::{Transport, TransportError};
 use urd_tools::grpc::unary::UnaryError;
 use urd_tools::runtime::{self, Timer};
-
-/// Maximum number of reads in a row from one connection before other connections are served.
-const RECEIVES_PER_TURN: usize = 16;
-
-/// A connection and its number of clients.
-#[derive(Clone, Debug)]
-pub(crate) struct LinePlan {
-    pub(crate) dial: Dial,
-    pub(crate) clients: usize,
-}
 
 /// State that the connection tasks of a thread share.
 pub(crate) struct Load {
@@ -96,7 +88,8 @@ enum Ended {
 }
 
 impl Link {
-    fn new((transport, connection): (Transport, Connection<Arrival>)) -> Link {
+    fn new(connected: Connected<Arrival>) -> Link {
+        let Connected { transport, connection } = connected;
         Link { transport, connection, finished: 0 }
     }
 
@@ -155,13 +148,8 @@ impl Load {
         self.over.set(clients == 0);
         // Give each client its first request, round-robin over the connections.
         let now_ns = self.arrivals.now_ns();
-        let rounds = self.lines.iter().map(|line| line.plan.clients).max().unwrap_or(0);
-        for round in 0..rounds {
-            for (nth, line) in self.lines.iter().enumerate() {
-                if round < line.plan.clients {
-                    self.next(nth, now_ns);
-                }
-            }
+        for (_, nth) in round_robin(self.lines.iter().map(|line| line.plan.clients)) {
+            self.next(nth, now_ns);
         }
         let pacer = runtime::spawn_local(self.clone().pace());
         let drive = |(nth, link)| runtime::spawn_local(self.clone().drive(nth, link));
@@ -190,7 +178,9 @@ impl Load {
     fn set_over(&self) {
         if !self.over.replace(true) {
             // Wake the tasks of all connections: one with only idle clients would never notice the end of the run.
-            self.lines.iter().for_each(Line::wake);
+            for line in &self.lines {
+                line.wake();
+            }
         }
     }
 
@@ -332,9 +322,9 @@ impl Load {
             Timer::new(pause).await;
             let dial = line.dial.borrow().clone();
             match failover.connect(&dial).await {
-                Ok((dial, transport, connection)) => {
+                Ok((dial, connected)) => {
                     line.dial.replace(dial);
-                    return Some(Ok(Link::new((transport, connection))));
+                    return Some(Ok(Link::new(connected)));
                 }
                 Err(error) if failover.plan.served.is_hopeless(self.arrivals.now_ns()) => {
                     return Some(Err(error));

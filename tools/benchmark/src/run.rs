@@ -7,12 +7,13 @@ use crate::arrivals::Arrivals;
 use crate::cli::{self, Cli, WorkloadArgs};
 use crate::control;
 use crate::failover::{FailoverPlan, Served};
-use crate::load::{LinePlan, Link, Load};
+use crate::generate::share;
+use crate::load::{Link, Load};
 use crate::record::Record;
 use crate::report::timeline::Latencies;
 use crate::scenarios::Scenario;
 use crate::scenarios::site::{Method, Site, ThreadPlan};
-use crate::start::{Begin, Gate, connect_all, executor, process_cpu};
+use crate::start::{Begin, Gate, LinePlan, connect_all, executor, process_cpu};
 use crate::workload::Workload;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -86,15 +87,24 @@ pub(crate) fn run(
     let gate = Arc::new(Gate::new(threads));
     let job = |(thread, lines)| {
         let mut record = Record::new();
-        record.latencies = cli.common.page.report.is_some().then(Latencies::new);
+        if cli.common.page.report.is_some() {
+            record.latencies = Some(Latencies::new());
+        }
         let plan = ThreadPlan { thread, threads, conns, lines, failover: failover.clone(), record };
         let task = task.clone();
         let compaction = compaction.take();
         let arrivals = arrivals.clone();
         let gate = gate.clone();
-        move || match task {
-            Task::Alike(workload) => load_thread(plan, workload, compaction, arrivals, &gate),
-            Task::Scenario(scenario) => site_thread(plan, scenario, arrivals, &gate),
+        move || {
+            let executor = executor().inspect_err(|_| gate.fail())?;
+            match task {
+                Task::Alike(workload) => {
+                    executor.run(run_alike(plan, workload, compaction, arrivals, &gate))
+                }
+                Task::Scenario(scenario) => {
+                    executor.run(run_scenario(plan, scenario, arrivals, &gate))
+                }
+            }
         }
     };
     let jobs = lines.into_iter().enumerate().map(job).collect();
@@ -142,14 +152,13 @@ fn lines(
     paths: &[&'static str],
 ) -> Result<Vec<Vec<LinePlan>>, String> {
     let conns = cli.common.conns as usize;
-    let clients = cli.common.clients as usize;
     let threads = conns.min(cli.common.threads as usize);
     let dials = endpoints.iter().map(|endpoint| dial(cli, endpoint, paths));
     let dials: Vec<Dial> = dials.collect::<Result<_, String>>()?;
     let mut lines = vec![Vec::new(); threads];
     for conn in 0..conns {
         let dial = dials[conn % dials.len()].clone();
-        let clients = clients / conns + usize::from(conn < clients % conns);
+        let clients = share(cli.common.clients.into(), conns as u64, conn as u64) as usize;
         lines[conn % threads].push(LinePlan { dial, clients });
     }
     Ok(lines)
@@ -190,42 +199,36 @@ fn compaction(workload: &WorkloadArgs, endpoints: &[Endpoint]) -> Option<Compact
 }
 
 /// Runs one thread's part of a scenario. `None` if another thread could not start.
-fn site_thread(
+async fn run_scenario(
     plan: ThreadPlan,
     scenario: Arc<dyn Scenario>,
     arrivals: Arc<Arrivals>,
     gate: &Arc<Gate>,
 ) -> Result<Option<Record>, String> {
-    let executor = executor().inspect_err(|_| gate.fail())?;
-    executor.run(async {
-        let site = Site::open(plan, arrivals, gate.clone());
-        let site = site.await.inspect_err(|_| gate.fail())?;
-        site.run(scenario.run(site.clone())).await
-    })
+    let site = Site::open(plan, arrivals, gate.clone());
+    let site = site.await.inspect_err(|_| gate.fail())?;
+    site.run(scenario.run(site.clone())).await
 }
 
 /// Sends one thread's share of a put or range workload, and returns its measurements. `None` if another thread could not connect.
-fn load_thread(
+async fn run_alike(
     plan: ThreadPlan,
     workload: Workload,
     compaction: Option<Compaction>,
     arrivals: Arc<Arrivals>,
     gate: &Gate,
 ) -> Result<Option<Record>, String> {
-    let executor = executor().inspect_err(|_| gate.fail())?;
-    executor.run(async {
-        let links = connect_all(&plan.lines, Link::connect).await.inspect_err(|_| gate.fail())?;
-        if !gate.pass(&arrivals) {
-            return Ok(None);
-        }
-        let load = Load::new(arrivals, workload, plan.lines, plan.failover, plan.record);
-        let compaction = compaction.map(|c| runtime::spawn_local(compact(load.clone(), c)));
-        let record = load.run(links).await;
-        if let Some(compaction) = compaction {
-            compaction.cancel().await;
-        }
-        Ok(Some(record))
-    })
+    let links = connect_all(&plan.lines, Link::connect).await.inspect_err(|_| gate.fail())?;
+    if !gate.pass(&arrivals) {
+        return Ok(None);
+    }
+    let load = Load::new(arrivals, workload, plan.lines, plan.failover, plan.record);
+    let compaction = compaction.map(|c| runtime::spawn_local(compact(load.clone(), c)));
+    let record = load.run(links).await;
+    if let Some(compaction) = compaction {
+        compaction.cancel().await;
+    }
+    Ok(Some(record))
 }
 
 async fn compact(load: Rc<Load>, compaction: Compaction) {

@@ -10,10 +10,16 @@ use urd_tools::grpc::transport::TransportError;
 use urd_tools::runtime::{self, Executor};
 
 use crate::arrivals::Arrivals;
-use crate::load::LinePlan;
 
 /// Maximum number of connections that a thread opens at the same time, so that the server's listen backlog does not overflow.
 const CONNECTING_MAX: usize = 64;
+
+/// A connection and its number of clients.
+#[derive(Clone, Debug)]
+pub(crate) struct LinePlan {
+    pub(crate) dial: Dial,
+    pub(crate) clients: usize,
+}
 
 /// A barrier at which the load threads wait, so that all start at the same time.
 pub(crate) struct Gate {
@@ -78,6 +84,18 @@ where
         connected.extend(try_join(tasks).await.map_err(|error| error.to_string())?);
     }
     Ok(connected)
+}
+
+/// Orders clients so that consecutive ones use different connections. `clients` has the number of clients of each connection.
+/// Returns each client's index among those of its connection, and the index of that connection.
+pub(crate) fn round_robin(
+    clients: impl Iterator<Item = usize> + Clone,
+) -> impl Iterator<Item = (usize, usize)> {
+    let rounds = clients.clone().max().unwrap_or(0);
+    (0..rounds).flat_map(move |round| {
+        let lines = clients.clone().enumerate().filter(move |(_, count)| round < *count);
+        lines.map(move |(line, _)| (round, line))
+    })
 }
 
 /// Starts all tasks, then waits for each in turn. The first error cancels the rest.

@@ -6,6 +6,7 @@
 use super::site::{Client, Method, Site, within};
 use super::{Running, Scenario};
 use crate::args::{Amount, Common};
+use crate::generate::share;
 use crate::start::try_join;
 use bytes::Bytes;
 use clap::Args;
@@ -34,9 +35,9 @@ pub(crate) struct LeaseKeepaliveArgs {
 }
 
 pub(crate) struct LeaseKeepalive {
-    /// The number of leases per client, rounded down. The first clients share the remainder.
+    /// The number of leases of all clients together.
     leases: u64,
-    more: u64,
+    clients: u64,
     ttl: i64,
     /// Timeout for opening a stream.
     timeout: Duration,
@@ -58,17 +59,12 @@ impl LeaseKeepalive {
         if leases < clients {
             return Err(format!("--leases={leases} are too few for --clients={clients}"));
         }
-        Ok(LeaseKeepalive {
-            leases: leases / clients,
-            more: leases % clients,
-            ttl: args.ttl,
-            timeout: common.dial_timeout(),
-        })
+        Ok(LeaseKeepalive { leases, clients, ttl: args.ttl, timeout: common.dial_timeout() })
     }
 
     async fn grant(&self, site: &Site, client: &Client) -> Result<Keeper, String> {
         let mut leases = Vec::new();
-        for _ in 0..self.leases + u64::from(client.number < self.more) {
+        for _ in 0..share(self.leases, self.clients, client.number) {
             let begin = Instant::now();
             leases.push(grant(site, client, self.ttl).await?);
             site.ended("lease-grant", begin, Instant::now());
@@ -154,17 +150,22 @@ mod tests {
     use super::*;
     use crate::cli::WorkloadArgs;
 
-    fn leases(line: &str) -> Result<(u64, u64), String> {
+    /// The number of leases of each client.
+    fn leases(line: &str) -> Result<Vec<u64>, String> {
         let cli = parsed(line);
         let WorkloadArgs::LeaseKeepalive(args) = &cli.workload else { panic!("{line}") };
-        LeaseKeepalive::new(args, &cli.common).map(|keepalive| (keepalive.leases, keepalive.more))
+        let LeaseKeepalive { leases, clients, .. } = LeaseKeepalive::new(args, &cli.common)?;
+        Ok((0..clients).map(|nth| share(leases, clients, nth)).collect())
     }
 
     #[test]
     fn leases_are_spread_over_the_clients() {
-        assert_eq!(leases("lease-keepalive"), Ok((1, 0)));
-        assert_eq!(leases("--clients=7 lease-keepalive"), Ok((1, 0)));
-        assert_eq!(leases("--clients=7 lease-keepalive --leases=30"), Ok((4, 2)));
+        assert_eq!(leases("lease-keepalive"), Ok(vec![1]));
+        assert_eq!(leases("--clients=7 lease-keepalive"), Ok(vec![1; 7]));
+        assert_eq!(
+            leases("--clients=7 lease-keepalive --leases=30"),
+            Ok(vec![5, 5, 4, 4, 4, 4, 4])
+        );
         let error = leases("--clients=7 lease-keepalive --leases=6").unwrap_err();
         assert!(error.contains("--leases=6"), "{error}");
     }

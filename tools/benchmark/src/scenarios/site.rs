@@ -2,9 +2,8 @@
 
 use crate::arrivals::{Arrival, Arrivals, Claim};
 use crate::failover::{self, FailoverPlan, TryElsewhere};
-use crate::load::LinePlan;
 use crate::record::Record;
-use crate::start::{Gate, connect_all};
+use crate::start::{Gate, LinePlan, connect_all, round_robin};
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use prost::Message;
@@ -110,15 +109,9 @@ impl Site {
         let channels = connect_all(&lines, |dial| connect(dial, failover.clone())).await?;
         let channels: Vec<Rc<Channel>> = channels.into_iter().map(Rc::new).collect();
         let mut clients = Vec::new();
-        // Create the clients round-robin, so that consecutive clients use different connections.
-        for round in 0..lines.iter().map(|line| line.clients).max().unwrap_or(0) {
-            for (nth_line, (line, channel)) in lines.iter().zip(&channels).enumerate() {
-                if round < line.clients {
-                    let number = (thread + nth_line * threads + round * conns) as u64;
-                    let nth = clients.len();
-                    clients.push(Client { nth, number, channel: channel.clone() });
-                }
-            }
+        for (round, line) in round_robin(lines.iter().map(|line| line.clients)) {
+            let number = (thread + line * threads + round * conns) as u64;
+            clients.push(Client { nth: clients.len(), number, channel: channels[line].clone() });
         }
         Ok(Rc::new(Site {
             thread,
@@ -269,7 +262,7 @@ impl Site {
         if !wait.is_zero() {
             Timer::new(wait).await;
         }
-        (!self.stopped.get()).then_some(request)
+        if self.stopped.get() { None } else { Some(request) }
     }
 
     /// Ends the thread's load: [`next`](Self::next) returns `None` from now on.

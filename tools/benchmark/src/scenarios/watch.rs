@@ -134,9 +134,10 @@ impl Scenario for Watch {
     fn run(self: Arc<Self>, site: Rc<Site>) -> Running {
         Box::pin(async move {
             self.writes.writer_comes();
-            let streams = (self.args.streams, self.args.watching);
             let plans = |stream| self.watchers(stream);
-            let feeds = try_join(Feed::open_all(&site, &self.writes, streams, plans)).await?;
+            let opening =
+                Feed::open_all(&site, &self.writes, self.args.streams, self.args.watching, plans);
+            let feeds = try_join(opening).await?;
             site.begin()?;
             self.memory.count(&site, self.args.streams * self.args.watch_per_stream);
             let following = Following::begin(&site, &self.writes, feeds);

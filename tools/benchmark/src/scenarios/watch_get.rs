@@ -9,6 +9,7 @@ use super::site::{Client, Method, Site};
 use super::watching::{CREATE, Feed, Following, Measure, WatcherPlan, WatchingArgs, Writes};
 use super::{Running, Scenario};
 use crate::args::Limits;
+use crate::generate::share;
 use clap::Args;
 use std::iter::repeat_n;
 use std::rc::Rc;
@@ -77,8 +78,7 @@ impl WatchGet {
 
     /// The number of watchers on stream `stream`.
     fn watchers_of(&self, stream: u64) -> u64 {
-        let WatchGetArgs { watchers, streams, .. } = self.args;
-        watchers / streams + u64::from(stream < watchers % streams)
+        share(self.args.watchers, self.args.streams, stream)
     }
 
     /// Creates this thread's watchers and waits until they have all events.
@@ -92,7 +92,7 @@ impl WatchGet {
         let plans = |stream| repeat_n(plan.clone(), self.watchers_of(stream) as usize);
         let mut feeds = Vec::new();
         for created in
-            Feed::open_all(&site, &self.writes, (self.args.streams, self.args.watching), plans)
+            Feed::open_all(&site, &self.writes, self.args.streams, self.args.watching, plans)
         {
             match created.await {
                 Ok(feed) => feeds.push(feed),

@@ -124,8 +124,9 @@ impl Scenario for WatchLatency {
                 self.writes.writer_comes();
             }
             let plans = |_| self.watchers();
-            let streams = (self.args.streams, self.args.watching);
-            let feeds = try_join(Feed::open_all(&site, &self.writes, streams, plans)).await?;
+            let opening =
+                Feed::open_all(&site, &self.writes, self.args.streams, self.args.watching, plans);
+            let feeds = try_join(opening).await?;
             site.begin()?;
             self.memory.count(&site, self.args.streams * self.args.watchers_per_stream);
             let following = Following::begin(&site, &self.writes, feeds);

@@ -197,7 +197,8 @@ impl Feed {
     pub(super) fn open_all<P: Iterator<Item = WatcherPlan> + 'static>(
         site: &Rc<Site>,
         writes: &Arc<Writes>,
-        (streams, args): (u64, WatchingArgs),
+        streams: u64,
+        args: WatchingArgs,
         plans: impl Fn(u64) -> P,
     ) -> Vec<runtime::Task<Result<Feed, String>>> {
         let open = |(nth, stream): (usize, u64)| {

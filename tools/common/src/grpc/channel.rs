@@ -23,13 +23,13 @@ use std::time::{Duration, Instant};
 use urd_runtime::{self as runtime, Timer};
 
 use super::connection::{Connection, Finished, Keep, Response};
-use super::dial::Dial;
+use super::dial::{Connected, Dial};
 use super::login::Token;
 use super::status::{CallError, RETRIES_MAX};
 use super::transport::{Transport, TransportError};
 
 /// Maximum number of reads in a row from one connection before other connections are served.
-const RECEIVES_PER_TURN: usize = 16;
+pub const RECEIVES_PER_TURN: usize = 16;
 /// Pause after a failed attempt to connect to one of several servers.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -158,7 +158,7 @@ impl Channel {
         Ok(Channel::new(places, connected))
     }
 
-    fn new(places: Places, connected: (Transport, Connection<Rc<Call>>)) -> Channel {
+    fn new(places: Places, connected: Connected<Rc<Call>>) -> Channel {
         let link = Link::new(connected);
         let shared = Rc::new(Shared { places, ..Shared::default() });
         let _driver = runtime::spawn_local(shared.clone().drive(link));
@@ -411,8 +411,11 @@ impl Shared {
 
     /// Whether a call that failed with `error` is to be sent again with a new token. Starts the login.
     fn renews_login(self: &Rc<Self>, error: &CallError, link: &Link) -> bool {
+        if !error.needs_login() {
+            return false;
+        }
         let dial = &self.places.dials[self.places.current.get()];
-        let Some(login) = dial.login.clone().filter(|_| error.needs_login()) else { return false };
+        let Some(login) = dial.login.clone() else { return false };
         if matches!(*self.login.borrow(), LoginState::Renewing) {
             return true;
         }
@@ -433,7 +436,7 @@ impl Shared {
 
 impl Places {
     /// Replaces a lost connection. `used`: whether that connection had received any response.
-    async fn again<T>(&self, used: bool) -> Result<(Transport, Connection<T>), TransportError> {
+    async fn again<T>(&self, used: bool) -> Result<Connected<T>, TransportError> {
         match self.patience {
             Some(patience) => self.next(patience).await,
             None => self.dials[self.current.get()].again(used).await,
@@ -441,10 +444,7 @@ impl Places {
     }
 
     /// Tries the channel's servers round-robin until one accepts a connection, or `patience` has passed.
-    async fn next<T>(
-        &self,
-        patience: Duration,
-    ) -> Result<(Transport, Connection<T>), TransportError> {
+    async fn next<T>(&self, patience: Duration) -> Result<Connected<T>, TransportError> {
         let deadline = Instant::now() + patience;
         loop {
             self.current.set((self.current.get() + 1) % self.dials.len());
@@ -460,7 +460,8 @@ impl Places {
 }
 
 impl Link {
-    fn new((transport, connection): (Transport, Connection<Rc<Call>>)) -> Link {
+    fn new(connected: Connected<Rc<Call>>) -> Link {
+        let Connected { transport, connection } = connected;
         Link { transport, connection, streams: HashMap::new(), used: false }
     }
 }

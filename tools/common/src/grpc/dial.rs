@@ -33,6 +33,12 @@ pub struct Dial {
     pub login: Option<Arc<Login>>,
 }
 
+/// An open socket with its HTTP/2 state. `T` is the context of each call.
+pub struct Connected<T> {
+    pub transport: Transport,
+    pub connection: Connection<T>,
+}
+
 impl Dial {
     /// Connection settings without TLS and without a login.
     #[cfg(test)]
@@ -41,18 +47,18 @@ impl Dial {
     }
 
     /// Connects and waits for the server's settings.
-    pub async fn connect<T>(&self) -> Result<(Transport, Connection<T>), TransportError> {
+    pub async fn connect<T>(&self) -> Result<Connected<T>, TransportError> {
         self.connect_within(self.timeout).await
     }
 
     /// Connects with a timeout that is short enough to try another server afterwards.
-    pub async fn connect_briefly<T>(&self) -> Result<(Transport, Connection<T>), TransportError> {
+    pub async fn connect_briefly<T>(&self) -> Result<Connected<T>, TransportError> {
         self.connect_within(self.timeout.min(BRIEF_TIMEOUT_MAX)).await
     }
 
     /// Reconnects after a loss, with retries until the timeout. Pauses first if the lost connection got no response (`used` is
     /// false), to avoid a busy loop with a server that accepts connections and closes them at once.
-    pub async fn again<T>(&self, used: bool) -> Result<(Transport, Connection<T>), TransportError> {
+    pub async fn again<T>(&self, used: bool) -> Result<Connected<T>, TransportError> {
         let deadline = Instant::now() + self.timeout;
         let mut pause = if used { Duration::ZERO } else { PAUSE_MIN };
         loop {
@@ -69,10 +75,7 @@ impl Dial {
         }
     }
 
-    async fn connect_within<T>(
-        &self,
-        timeout: Duration,
-    ) -> Result<(Transport, Connection<T>), TransportError> {
+    async fn connect_within<T>(&self, timeout: Duration) -> Result<Connected<T>, TransportError> {
         let error = match self.connect_to(&self.address, timeout).await {
             Ok(connected) => return Ok(connected),
             Err(error) => error,
@@ -98,7 +101,7 @@ impl Dial {
         &self,
         address: &Address,
         timeout: Duration,
-    ) -> Result<(Transport, Connection<T>), TransportError> {
+    ) -> Result<Connected<T>, TransportError> {
         let connected = async {
             let mut connection = Connection::new(self.head.clone());
             if let Some(login) = &self.login {
@@ -107,7 +110,7 @@ impl Dial {
             let encryption = self.encryption.clone();
             let mut transport = Transport::connect(address, encryption, timeout).await?;
             transport.open(&mut connection).await?;
-            Ok((transport, connection))
+            Ok(Connected { transport, connection })
         };
         let expired = async {
             Timer::new(timeout).await;

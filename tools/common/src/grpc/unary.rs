@@ -11,7 +11,7 @@ use urd_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use urd_runtime::Timer;
 
 use super::connection::{Keep, MESSAGE_HEAD_BYTES};
-use super::dial::Dial;
+use super::dial::{Connected, Dial};
 use super::endpoint::{Endpoint, EndpointError};
 use super::login::{Login, State, Token};
 use super::status::CallError;
@@ -74,7 +74,7 @@ async fn converse<Q: Message, R: Message + Default>(
     dial: &Dial,
     request: &Q,
 ) -> Result<R, UnaryError> {
-    let (mut transport, mut connection) = dial.connect().await?;
+    let Connected { mut transport, mut connection } = dial.connect().await?;
     if connection.capacity() == 0 {
         return Err(CallError::Unprocessed.into());
     }
