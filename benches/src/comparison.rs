@@ -40,8 +40,13 @@ impl Comparison<'_> {
         for round in 1..=self.rounds {
             for &nth in &order {
                 let program = &self.programs[nth];
-                let shape = (self.members, self.security);
-                let trial = self.generator.trial(program, workload, self.root, shape)?;
+                let trial = self.generator.trial(
+                    program,
+                    workload,
+                    self.root,
+                    self.members,
+                    self.security,
+                )?;
                 eprintln!(
                     "{}, round {round}/{}, {}: {:.0}/s, p50 {:.0} us, {:.1} us CPU",
                     workload.name,

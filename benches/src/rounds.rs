@@ -34,7 +34,9 @@ impl Round {
 
     fn latency_us(&self, quantile: f64) -> f64 {
         let mut histogram = latency_histogram();
-        self.histogram.iter().for_each(|&(ns, count)| histogram.saturating_record_n(ns, count));
+        for &(ns, count) in &self.histogram {
+            histogram.saturating_record_n(ns, count);
+        }
         histogram.value_at_quantile(quantile) as f64 / 1e3
     }
 }
@@ -71,9 +73,14 @@ pub struct Row {
 /// `is_paired` says that the rounds with the same index ran at the same time.
 pub fn judge(load: &str, base: &[Round], head: &[Round], is_paired: bool) -> Vec<Row> {
     let row = |Metric { name, value, tolerance, is_tail }| {
-        let [base, head] = [base, head].map(|side| side.iter().map(value).collect::<Vec<_>>());
-        let ratio = if is_paired { Ratio::of_pairs } else { Ratio::of_independent }(&base, &head);
-        let [base, head] = [base, head].map(|side| figure(median(&side).unwrap_or_default()));
+        let base: Vec<_> = base.iter().map(value).collect();
+        let head: Vec<_> = head.iter().map(value).collect();
+        let ratio = match is_paired {
+            true => Ratio::of_pairs(&base, &head),
+            false => Ratio::of_independent(&base, &head),
+        };
+        let base = figure(median(&base).unwrap_or_default());
+        let head = figure(median(&head).unwrap_or_default());
         let Ratio { estimate, low, high } = ratio;
         let verdict = match ratio.verdict(tolerance) {
             // A run has a dozen tails with wide intervals, and one of them is often above 1 by chance.
@@ -97,7 +104,9 @@ pub fn verdict(rows: &[Row]) -> Verdict {
 
 pub fn table(rows: &[Row]) -> Table {
     let mut table = Table::new(HEADING);
-    rows.iter().for_each(|row| table.row(row.cells.clone()));
+    for row in rows {
+        table.row(row.cells.clone());
+    }
     table
 }
 

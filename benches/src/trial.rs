@@ -88,7 +88,8 @@ impl Generator {
         program: &Program,
         workload: &Workload,
         root: &Path,
-        (members, security): (usize, Security),
+        members: usize,
+        security: Security,
     ) -> io::Result<Trial> {
         let server = Cluster::start(program, root, members, &[QUOTA], security)?;
         if workload.operation == Operation::Idle {

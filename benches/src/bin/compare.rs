@@ -194,12 +194,21 @@ fn programs(cli: &Cli) -> io::Result<Vec<Program>> {
         let text = format!("--peer {name} uses $PORT, so it needs --members 1, and no --tls");
         return Err(io::Error::other(text));
     }
-    let etcd = (!cli.epoll).then(|| cargo::etcd(&cli.etcd)).transpose()?;
-    let urd = cargo::urd(cli.urd.as_deref())?;
-    let on =
-        |io: &str| Program { name: io.into(), flags: vec![format!("--io={io}")], ..urd.clone() };
-    let (first, last) = etcd.map_or_else(|| (on("uring"), on("epoll")), |etcd| (etcd, urd.clone()));
-    Ok([&[first], &cli.peer[..], &[last]].concat())
+    let mut programs = cli.peer.clone();
+    if cli.epoll {
+        let urd = cargo::urd(cli.urd.as_deref())?;
+        let on = |io: &str| Program {
+            name: io.into(),
+            flags: vec![format!("--io={io}")],
+            ..urd.clone()
+        };
+        programs.insert(0, on("uring"));
+        programs.push(on("epoll"));
+    } else {
+        programs.insert(0, cargo::etcd(&cli.etcd)?);
+        programs.push(cargo::urd(cli.urd.as_deref())?);
+    }
+    Ok(programs)
 }
 
 fn measure(comparison: &Comparison<'_>, workloads: &[Workload]) -> io::Result<Results> {

@@ -109,7 +109,9 @@ fn regress(cli: &Cli) -> io::Result<Verdict> {
         let base = stored.as_ref().map(|stored| &stored[workload.name][..]);
         let mut sides = vec![Vec::new(); bench.programs.len()];
         let mut judged = || -> io::Result<Vec<Row>> {
-            (0..count).try_for_each(|_| bench.round(&workload, &mut sides))?;
+            for _ in 0..count {
+                bench.round(&workload, &mut sides)?;
+            }
             let head = &sides[sides.len() - 1];
             Ok(rounds::judge(workload.name, base.unwrap_or(&sides[0]), head, base.is_none()))
         };
@@ -192,7 +194,9 @@ impl Bench {
         for (side, server) in &servers {
             rounds[*side].set_cpu(server.exact_cpu_time()?.saturating_sub(before[side]));
         }
-        sides.iter_mut().zip(rounds).for_each(|(side, round)| side.push(round));
+        for (side, round) in sides.iter_mut().zip(rounds) {
+            side.push(round);
+        }
         eprintln!("{}: round {}", workload.name, sides[0].len());
         Ok(())
     }

@@ -128,8 +128,11 @@ impl Cli {
     /// The number of requests, or `None` if only the duration is limited.
     pub(crate) fn total(&self) -> Option<u64> {
         let limits = self.workload.limits();
-        let unlimited = self.common.duration.is_zero();
-        limits.total.or(limits.total_default.filter(|_| unlimited))
+        if self.common.duration.is_zero() {
+            limits.total.or(limits.total_default)
+        } else {
+            limits.total
+        }
     }
 
     /// Returns the endpoints, or an error for an unsupported combination of flags.

@@ -177,8 +177,8 @@ mod tests {
     #[test]
     fn random_gets_have_the_keys_of_puts() {
         let keys = "--key-size=200 --key-space-size=1000";
-        let [mut put, mut get] =
-            ["put", "range"].map(|it| workload(&format!("{it} {keys}"), 1).unwrap());
+        let mut put = workload(&format!("put {keys}"), 1).unwrap();
+        let mut get = workload(&format!("range {keys}"), 1).unwrap();
         for number in 0..50 {
             let put = PutRequest::decode(&put.message(number)[MESSAGE_HEAD_BYTES..]).unwrap();
             let get = RangeRequest::decode(&get.message(number)[MESSAGE_HEAD_BYTES..]).unwrap();

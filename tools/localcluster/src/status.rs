@@ -44,7 +44,8 @@ struct Row {
 pub(crate) fn run(dir: &Path, args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let cluster = Cluster::open(dir)?;
     let responses = ask::all(&cluster)?;
-    let rows: Vec<Row> = cluster.settings.members.iter().zip(responses).map(row).collect();
+    let members = cluster.settings.members.iter().zip(responses);
+    let rows: Vec<Row> = members.map(|(member, response)| row(member, response)).collect();
     match args.write_out {
         Format::Json => writeln!(out, "{}", serde_json::json!(rows))?,
         Format::Table => print_table(&rows, out)?,
@@ -52,9 +53,9 @@ pub(crate) fn run(dir: &Path, args: &Args, out: &mut impl Write) -> Result<(), F
     Ok(())
 }
 
-fn row((member, response): (&Member, Option<Answer>)) -> Row {
+fn row(member: &Member, response: Option<Answer>) -> Row {
     let state = member.state();
-    let process = member.process.as_ref().filter(|_| state != State::Stopped);
+    let process = if state == State::Stopped { None } else { member.process.as_ref() };
     let (status, error) = match response {
         Some(Ok(status)) => (Some(status), None),
         Some(Err(error)) => (None, Some(error)),
@@ -150,7 +151,7 @@ mod tests {
         };
         let one = member("infra1", 2379);
         let two = member("infra2", 22379);
-        let rows = [row((&one, Some(Ok(status)))), row((&two, Some(Err("no response".into()))))];
+        let rows = [row(&one, Some(Ok(status))), row(&two, Some(Err("no response".into())))];
         let mut out = Vec::new();
         print_table(&rows, &mut out).unwrap();
         let expected = "\

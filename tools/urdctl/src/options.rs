@@ -68,7 +68,10 @@ pub(crate) fn environment() -> BTreeMap<String, String> {
 }
 
 fn variable_of(arg: &Arg) -> Option<String> {
-    let long = arg.get_long().filter(|_| arg.is_global_set())?;
+    if !arg.is_global_set() {
+        return None;
+    }
+    let long = arg.get_long()?;
     Some(format!("{PREFIX}{}", long.to_uppercase().replace('-', "_")))
 }
 

@@ -44,7 +44,7 @@ impl Listed {
                 last_time: newest.end.time.to_string(),
                 timeline: counted + newest.number.max(1),
                 name: if is_passed { format!("{id}-{}", newest.link) } else { id.to_string() },
-                origin: (id.origin.0 != 0).then(|| id.origin.to_string()),
+                origin: if id.origin.0 == 0 { None } else { Some(id.origin.to_string()) },
                 parent: descent.parent.map(|parent| match parent {
                     UNNAMED => SeriesId::NUMBERED.to_string(),
                     parent => parent.to_string(),

@@ -88,7 +88,7 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
             ));
         }
         let directory = tempfile::tempdir_in(&scratch).map_err(unusable)?;
-        print_span(args, (&archive, span, &window), directory.path(), format, out)?;
+        print_span(args, &archive, span, &window, directory.path(), format, out)?;
     }
     if last.is_none() {
         complain("warning: the archive has no change in that range: see `urdutl archive list`");
@@ -120,7 +120,9 @@ pub(crate) fn unusable(error: io::Error) -> Failure {
 
 fn print_span(
     args: &Args,
-    (archive, span, window): (&Source, &Span, &Window),
+    archive: &Source,
+    span: &Span,
+    window: &Window,
     scratch: &Path,
     format: Format,
     out: &mut impl Write,
@@ -130,7 +132,11 @@ fn print_span(
         if !args.has(&change.key) {
             return ControlFlow::Continue(());
         }
-        let line = if format == Format::Json { object } else { text }(time, &change, args.values);
+        let line = if format == Format::Json {
+            object(time, &change, args.values)
+        } else {
+            text(time, &change, args.values)
+        };
         writeln!(out, "{line}").map_or_else(ControlFlow::Break, ControlFlow::Continue)
     };
     let failed = block_on(for_each_change((archive, span), window, disk, print))?;
@@ -175,7 +181,8 @@ fn object(time: Time, change: &Version<'_>, values: bool) -> String {
         "key": BASE64_STANDARD.encode(&change.key),
     });
     if let Some(record) = change.value {
-        (object["bytes"], object["lease"]) = (record.value.len().into(), record.lease.into());
+        object["bytes"] = record.value.len().into();
+        object["lease"] = record.lease.into();
         if values {
             object["value"] = record.value.with(|value| BASE64_STANDARD.encode(value)).into();
         }

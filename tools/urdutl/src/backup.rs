@@ -27,7 +27,7 @@ pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure>
     let data_dir = directory.join("../..");
     let is_of_member = file.is_symlink() && file.ends_with("db") && is_beside_member(directory);
     let directories = Directories { data_dir, wal_dir: None };
-    let member = is_of_member.then(|| Member::open(&directories)).transpose()?;
+    let member = if is_of_member { Some(Member::open(&directories)?) } else { None };
     let has_log = |member: &Member| member.log_dir.read_dir().is_ok_and(|it| it.count() > 0);
     let mut store = match member.as_ref() {
         Some(member) if has_log(member) => member.replayed()?,

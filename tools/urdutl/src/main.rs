@@ -172,7 +172,10 @@ fn code_of_etcdutl(error: &clap::Error, line: &[OsString]) -> i32 {
 
 /// Repeats the command while a server has its data locked, until `--timeout`.
 fn run_when_unlocked(cli: &Cli, out: &mut impl Write) -> Result<(), Failure> {
-    let timeout = cli.timeout.or(is_etcdutl().then_some(LOCK_TIMEOUT));
+    let timeout = match cli.timeout {
+        None if is_etcdutl() => Some(LOCK_TIMEOUT),
+        given => given,
+    };
     let begun = Instant::now();
     let may_wait = || timeout.is_some_and(|limit| limit.is_zero() || begun.elapsed() < limit);
     loop {

@@ -75,7 +75,9 @@ impl Member {
     pub(crate) fn checkpoint(&self) -> Result<Engine, Failure> {
         let mut warnings = Vec::new();
         let engine = block_on(storage::read(&ReadOnlyDisk::new(&self.tree_dir), &mut warnings));
-        warnings.iter().for_each(|warning| warn(warning));
+        for warning in &warnings {
+            warn(warning);
+        }
         Ok(engine?)
     }
 
@@ -108,7 +110,9 @@ impl Member {
             Err(OpenError::LostEnd(lost)) => return Err(log_end::lost(&self.path, lost).into()),
             opened => opened?,
         };
-        log.warnings().iter().for_each(|warning| warn(warning));
+        for warning in log.warnings() {
+            warn(warning);
+        }
         Ok(log)
     }
 

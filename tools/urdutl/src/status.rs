@@ -39,11 +39,12 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
             complain("warning: the history cannot be read: run `urdutl check`");
             None
         });
+    let checkpoint = if sizes.records > 0 { checkpoint(&view, &sizes) } else { Value::Null };
     let status = json!({
         "identity": identity,
         "cluster_version": cluster_version(&store, &log)?.0,
         "history": newest.as_ref().map(history),
-        "checkpoint": (sizes.records > 0).then(|| checkpoint(&view, &sizes)),
+        "checkpoint": checkpoint,
         // Revisions and key count as of the newest checkpoint, without the later entries of the log.
         "store": {
             "revision": view.revision().0,

@@ -49,9 +49,14 @@ impl Target {
             flag("initial-advertise-peer-urls", &self.initial_advertise_peer_urls),
         ];
         let given = self.data_dir.clone().filter(|directory| !directory.as_os_str().is_empty());
-        let data_dir = given.or_else(|| is_etcdutl().then(|| format!("{}.etcd", self.name).into()));
-        arguments.extend(data_dir.iter().map(|directory| flag("data-dir", directory)));
-        arguments.extend(self.wal_dir.iter().map(|directory| flag("wal-dir", directory)));
+        if let Some(directory) = given {
+            arguments.push(flag("data-dir", &directory));
+        } else if is_etcdutl() {
+            arguments.push(flag("data-dir", &format!("{}.etcd", self.name)));
+        }
+        if let Some(directory) = &self.wal_dir {
+            arguments.push(flag("wal-dir", directory));
+        }
         let Loaded::Run { config, .. } = Config::load(arguments, []).map_err(Failure::unusable)?
         else {
             unreachable!("invariant: no flag asks for help");

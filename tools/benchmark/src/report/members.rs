@@ -57,7 +57,7 @@ impl Watch {
     /// Starts a sampling thread for each server. Returns once each has its first sample, or has failed to get it.
     pub(crate) fn start(common: &Common, endpoints: &[Endpoint]) -> Result<Watch, String> {
         let tls = common.tls(HTTP_1)?;
-        let (ready, all_ready) = mpsc::channel();
+        let (ready, all_ready) = mpsc::channel::<()>();
         let mut watch = Watch { stop: Vec::new(), threads: Vec::new() };
         for (text, endpoint) in common.endpoints.iter().zip(endpoints) {
             let (stop, stopped) = mpsc::channel();
@@ -79,7 +79,7 @@ impl Watch {
         }
         drop(ready);
         // Wait for the first sample of every server: each sampling thread drops its sender after that sample.
-        all_ready.iter().for_each(|()| {});
+        while all_ready.recv().is_ok() {}
         Ok(watch)
     }
 
@@ -128,7 +128,7 @@ impl Samples {
         let cpu_between = |begin: f64, end: f64| {
             let used = at(end)?.cpu_seconds - at(begin)?.cpu_seconds;
             // Report no CPU time if the difference is negative: the server was restarted, and its counter began at 0 again.
-            (used >= 0.0).then_some(used)
+            if used >= 0.0 { Some(used) } else { None }
         };
         let cpu = timeline.spans().map(|(begin, end)| {
             let used = cpu_between(begin, end)? / (end - begin).max(f64::EPSILON);
@@ -142,7 +142,7 @@ impl Samples {
             cpu: cpu.collect(),
             memory_bytes: memory.collect(),
             program: self.program.clone(),
-            error: self.error.clone().filter(|_| !has_answered),
+            error: if has_answered { None } else { self.error.clone() },
         }
     }
 

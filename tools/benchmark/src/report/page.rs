@@ -87,15 +87,13 @@ fn counted(number: u64, what: &str) -> String {
     format!("{} {what}{}", grouped(number as f64), if number == 1 { "" } else { "s" })
 }
 
-/// Builds a line of a plot over time, from one value for each interval of a run.
-fn timed(
-    run: usize,
-    of: &Run,
+/// The points of a line in a plot over time, from one value for each interval of `run`. The plot ends at `end` seconds.
+fn points_over_time(
+    run: &Run,
     end: f64,
-    (shade, name, path): (usize, &str, &str),
     values: impl IntoIterator<Item = Option<f64>>,
-) -> Series {
-    let spans = of.timeline.spans();
+) -> Vec<(f64, Option<f64>)> {
+    let spans = run.timeline.spans();
     let last = spans.len().saturating_sub(1);
     let mut points = Vec::new();
     for ((nth, (from, to)), value) in spans.enumerate().zip(values) {
@@ -110,7 +108,7 @@ fn timed(
             points.push((to / end, value));
         }
     }
-    Series { run, shade, name: name.into(), path: path.into(), points }
+    points
 }
 
 /// Duration of the longest run in seconds, at least 0.1.
@@ -127,7 +125,8 @@ fn throughput(runs: &[&Run]) -> String {
     let end = end(runs);
     let rate = |(nth, run): (usize, &&Run)| {
         let rates = run.timeline.rate.iter().map(|&rate| Some(rate));
-        timed(nth, run, end, (0, &run.name, "timeline.rate"), rates)
+        let points = points_over_time(run, end, rates);
+        Series { run: nth, shade: 0, name: run.name.clone(), path: "timeline.rate".into(), points }
     };
     let series: Vec<Series> = runs.iter().enumerate().map(rate).collect();
     let mut errors = Vec::new();
@@ -160,7 +159,8 @@ fn latencies(runs: &[&Run]) -> String {
         ];
         let line = |(shade, name, path, values): (usize, &str, &str, &Vec<Option<u64>>)| {
             let values = values.iter().map(|value| value.map(|ns| ns as f64));
-            timed(nth, run, end, (shade, name, path), values)
+            let points = points_over_time(run, end, values);
+            Series { run: nth, shade, name: name.into(), path: path.into(), points }
         };
         lines.into_iter().map(line).collect::<Vec<Series>>()
     };
@@ -238,7 +238,10 @@ fn distribution(
 fn figures(runs: &[&Run]) -> String {
     type Figure = (&'static str, Unit, fn(&Run) -> Option<f64>);
     fn latency(run: &Run, of: fn(&urd_tools::report::Latency) -> u64) -> Option<f64> {
-        (run.report.requests > 0).then(|| of(&run.report.latency) as f64)
+        if run.report.requests == 0 {
+            return None;
+        }
+        Some(of(&run.report.latency) as f64)
     }
     const FIGURES: [Figure; 10] = [
         ("requests a second", Unit::PerSecond, |run| Some(run.report.requests_per_second)),
@@ -307,7 +310,8 @@ fn servers(runs: &[&Run]) -> String {
             };
             let series = |path: &str, values: Vec<Option<f64>>| {
                 let path = format!("members.{member}.{path}");
-                timed(nth, run, end, (member.min(2), &name, &path), values)
+                let points = points_over_time(run, end, values);
+                Series { run: nth, shade: member.min(2), name: name.clone(), path, points }
             };
             cpu.push(series("cpu", of.cpu.clone()));
             let bytes = of.memory_bytes.iter().map(|bytes| bytes.map(|bytes| bytes as f64));

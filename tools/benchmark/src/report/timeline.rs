@@ -66,7 +66,9 @@ impl Latencies {
         self.interval *= 2;
         let pairs = self.spreads.chunks(2).map(|pair| {
             let mut sum = pair[0].clone();
-            pair.iter().skip(1).for_each(|second| sum.add(second));
+            if let Some(second) = pair.get(1) {
+                sum.add(second);
+            }
             sum
         });
         self.spreads = pairs.collect();
@@ -120,7 +122,9 @@ impl Timeline {
             let rest = |interval| if nth + 1 == count { usize::MAX } else { interval };
             let rows = seconds.iter().skip(nth * interval).take(rest(interval));
             let mut spread = Spread::default();
-            spreads.iter().skip(nth).take(rest(1)).for_each(|other| spread.add(other));
+            for other in spreads.iter().skip(nth).take(rest(1)) {
+                spread.add(other);
+            }
             let requests: u64 = rows.clone().map(|row| row.requests).sum();
             let (begin, end) = timeline.span(nth, count);
             let rate = requests as f64 / (end - begin).max(f64::EPSILON);
@@ -128,7 +132,8 @@ impl Timeline {
             timeline.errors.push(rows.clone().map(|row| row.errors).sum());
             timeline.p50.push(spread.quantile(0.5));
             timeline.p99.push(spread.quantile(0.99));
-            timeline.slowest.push(rows.map(|row| row.slowest_ns).max().filter(|_| requests > 0));
+            let slowest = if requests > 0 { rows.map(|row| row.slowest_ns).max() } else { None };
+            timeline.slowest.push(slowest);
         }
         timeline
     }

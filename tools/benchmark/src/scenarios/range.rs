@@ -77,8 +77,13 @@ pub(super) async fn pages(
         if request.revision == 0 {
             request.revision = page.header.map_or(0, |header| header.revision);
         }
-        let next = page.kvs.last().filter(|_| page.more).map(|last| after(&last.key));
-        page.kvs.into_iter().for_each(&mut *take);
+        let next = match page.kvs.last() {
+            Some(last) if page.more => Some(after(&last.key)),
+            _ => None,
+        };
+        for pair in page.kvs {
+            take(pair);
+        }
         match next {
             Some(key) => request.key = key,
             None => return Ok(Read { keys, parts, revision: request.revision, at }),
@@ -118,7 +123,9 @@ pub(super) async fn stream(
         // Take the revision from the last chunk, the only one with a header.
         read.revision = part.header.map_or(read.revision, |header| header.revision);
         read.at = message.at;
-        part.kvs.into_iter().for_each(&mut *take);
+        for pair in part.kvs {
+            take(pair);
+        }
     }
 }
 

@@ -73,7 +73,10 @@ impl Endpoint {
     /// TLS and `url` does not, which would expose the auth token.
     pub fn of_member(&self, url: &str, tls: &ClientTls) -> Option<Endpoint> {
         let other = Endpoint::new(url, tls).ok()?.with_login(self.login.clone());
-        (other.encryption.is_some() || self.encryption.is_none()).then_some(other)
+        if self.encryption.is_some() && other.encryption.is_none() {
+            return None;
+        }
+        Some(other)
     }
 
     /// Prepares connections for calls of `paths` (`/package.Service/Method` each). Blocks if the host must be looked up
@@ -111,7 +114,8 @@ fn with_port(authority: &str) -> Option<String> {
     let host_end = authority.rfind(']').map_or(0, |bracket| bracket + 1);
     match authority[host_end..].split_once(':') {
         None => Some(format!("{authority}:{PORT_DEFAULT}")),
-        Some((_, port)) => port.parse::<u16>().is_ok().then(|| authority.to_owned()),
+        Some((_, port)) if port.parse::<u16>().is_ok() => Some(authority.to_owned()),
+        Some(_) => None,
     }
 }
 

@@ -136,7 +136,8 @@ impl Namespaces {
         ip(&["-n", &hub, "address", "add", "10.99.0.1/24", "dev", "bridge"])?;
         ip(&["-n", &hub, "link", "set", "bridge", "up"])?;
         for nth in 0..members {
-            let (member, port) = (network.namespace(nth), format!("member{nth}"));
+            let member = network.namespace(nth);
+            let port = format!("member{nth}");
             ip(&["netns", "add", &member])?;
             ip(&["-n", &member, "link", "set", "lo", "up"])?;
             let pair = ["link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns"];

@@ -76,9 +76,10 @@ impl Global {
     fn discovery(&self) -> Option<Discovery> {
         let variable = || std::env::var("ETCDCTL_DISCOVERY_SRV").ok();
         let domain = self.discovery_srv.clone().or_else(variable)?;
-        let name = String::new();
-        let is_insecure = self.insecure_discovery;
-        (!domain.is_empty()).then_some(Discovery { domain, name, is_insecure })
+        if domain.is_empty() {
+            return None;
+        }
+        Some(Discovery { domain, name: String::new(), is_insecure: self.insecure_discovery })
     }
 
     /// Endpoints from DNS, or else from the flags.

@@ -244,8 +244,14 @@ fn print_removed(global: &Global, response: &Response) -> Result<(), Failure> {
 }
 
 fn body(value: Option<String>, ttl: i64) -> Vec<(&'static str, String)> {
-    let ttl = (ttl > 0).then(|| ("ttl", ttl.to_string()));
-    ttl.into_iter().chain(value.map(|value| ("value", value))).collect()
+    let mut body = Vec::new();
+    if ttl > 0 {
+        body.push(("ttl", ttl.to_string()));
+    }
+    if let Some(value) = value {
+        body.push(("value", value));
+    }
+    body
 }
 
 fn write(

@@ -155,7 +155,9 @@ pub(crate) fn health(global: &Global, args: &HealthArgs) -> Result<(), Failure> 
     loop {
         let mut healthy = 0;
         for member in &members {
-            healthy += usize::from(is_healthy(&client, member)?);
+            if is_healthy(&client, member)? {
+                healthy += 1;
+            }
         }
         let verdict = match healthy {
             all if all == members.len() => "cluster is healthy\n",

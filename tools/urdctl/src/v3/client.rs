@@ -158,22 +158,9 @@ impl Client {
         let effect = method.effect;
         let called =
             self.0.call(policy.timeout(timeout), method.path, effect == Effect::Read, request);
-        called.await.inspect(|_| policy.answered.set(true)).map_err(|failed| match failed {
-            Failed::Ended(failure) => failure,
-            Failed::TimedOut(link) => no_answer(&link.target, timeout, effect),
-            Failed::Refused(status) => {
-                let code = grpc::status::Code(status.code() as u32);
-                let is_open = grpc::status::leaves_outcome_open(code, status.message());
-                let unknown_outcome = if is_open { unknown_outcome(effect) } else { "" };
-                let failure = Failure::error(error_text(&status) + unknown_outcome);
-                if is_transient(&status) { failure.transient() } else { failure }
-            }
-            Failed::Broken(endpoint, reason) => Failure::error(format!(
-                "the connection to {endpoint} broke ({reason}){}",
-                unknown_outcome(effect)
-            ))
-            .transient(),
-        })
+        let response = called.await.map_err(|failed| failure_of(failed, timeout, effect))?;
+        policy.answered.set(true);
+        Ok(response)
     }
 
     /// Opens a stream in both directions. `leader`: the stream requires a leader, as etcdctl does for watches.
@@ -411,6 +398,26 @@ fn target(endpoint: &str) -> Result<Target, Failure> {
     endpoint.parse().map_err(|error| {
         Failure::bad_arguments(format!("endpoint {endpoint} cannot be used: {error}"))
     })
+}
+
+/// The failure of a unary call. Its text says if a change may have been made.
+fn failure_of(failed: Failed<CommandPolicy>, timeout: Option<Duration>, effect: Effect) -> Failure {
+    match failed {
+        Failed::Ended(failure) => failure,
+        Failed::TimedOut(link) => no_answer(&link.target, timeout, effect),
+        Failed::Refused(status) => {
+            let code = grpc::status::Code(status.code() as u32);
+            let is_open = grpc::status::leaves_outcome_open(code, status.message());
+            let unknown_outcome = if is_open { unknown_outcome(effect) } else { "" };
+            let failure = Failure::error(error_text(&status) + unknown_outcome);
+            if is_transient(&status) { failure.transient() } else { failure }
+        }
+        Failed::Broken(endpoint, reason) => Failure::error(format!(
+            "the connection to {endpoint} broke ({reason}){}",
+            unknown_outcome(effect)
+        ))
+        .transient(),
+    }
 }
 
 fn no_answer(endpoint: &str, timeout: Option<Duration>, effect: Effect) -> Failure {

@@ -55,7 +55,7 @@ pub(crate) async fn run(global: &Global, args: ElectArgs) -> Result<(), Failure>
         }
         Some(_) if args.listen => Err(Failure::bad_arguments("proposal given but -l is set")),
         Some(proposal) => {
-            hold_first_place(client, TTL, (&name, proposal), async |own, session, interrupts| {
+            hold_first_place(client, TTL, &name, proposal, async |own, session, interrupts| {
                 printer.get(&own)?;
                 let lost = interrupts.unless(session.lost()).await;
                 lost.map_or(Ok(()), |()| Err(Failure::error("elect: session expired")))

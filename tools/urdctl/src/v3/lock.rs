@@ -40,7 +40,7 @@ pub(crate) async fn run(global: &Global, args: LockArgs) -> Result<(), Failure> 
     let program: Vec<OsString> = words.collect();
     let printer = global.printer()?;
     let client = Rc::new(Client::new(global)?);
-    hold_first_place(client, args.ttl, (&name, Bytes::new()), async |own, session, interrupts| {
+    hold_first_place(client, args.ttl, &name, Bytes::new(), async |own, session, interrupts| {
         if !program.is_empty() {
             return run_program(&program, &own).await;
         }

@@ -73,7 +73,7 @@ pub(crate) enum MemberCommand {
 pub(crate) async fn run(global: &Global, command: MemberCommand) -> Result<(), Failure> {
     match command {
         MemberCommand::Add { words, peer_urls, learner, auto_promote } => {
-            add(global, &words, &peer_urls, (learner, auto_promote)).await
+            add(global, &words, &peer_urls, learner, auto_promote).await
         }
         MemberCommand::Remove { words } => remove(global, &words).await,
         MemberCommand::Update { words, peer_urls } => update(global, &words, &peer_urls).await,
@@ -106,7 +106,8 @@ async fn add(
     global: &Global,
     words: &[String],
     peer_urls: &str,
-    (is_learner, urd_auto_promote): (bool, bool),
+    is_learner: bool,
+    urd_auto_promote: bool,
 ) -> Result<(), Failure> {
     let name = match words {
         [] => return Err(Failure::bad_arguments("member name not provided")),

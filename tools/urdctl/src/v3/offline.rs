@@ -51,7 +51,10 @@ fn arguments(program: &Command, line: &[OsString]) -> Option<Vec<OsString>> {
         [first, second, ..] => first == "snapshot" && (second == "status" || second == "restore"),
         _ => false,
     };
-    let mut words = is_meant.then(|| line.into_iter().skip(1))?;
+    if !is_meant {
+        return None;
+    }
+    let mut words = line.into_iter().skip(1);
     let mut kept = Vec::new();
     while let Some(word) = words.next() {
         let text = word.to_string_lossy().into_owned();

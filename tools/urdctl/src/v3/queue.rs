@@ -37,7 +37,8 @@ pub(super) fn keys_of(name: &[u8]) -> Span {
 pub(crate) async fn hold_first_place(
     client: Rc<Client>,
     ttl: i64,
-    (name, value): (&[u8], Bytes),
+    name: &[u8],
+    value: Bytes,
     hold: impl AsyncFnOnce(pb::RangeResponse, &mut Session, &mut Interrupts) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut interrupts = Interrupts::new()?;

@@ -66,7 +66,8 @@ async fn renew_with_retries(client: &Client, lease: i64, ttl: Duration) -> Optio
     loop {
         let asked = Instant::now();
         match timeout(limit, renew(client, lease)).await {
-            Ok(Ok(response)) => return (response.ttl > 0).then_some(asked),
+            Ok(Ok(response)) if response.ttl > 0 => return Some(asked),
+            Ok(Ok(_expired)) => return None,
             Ok(Err(_)) => sleep(RETRY).await,
             Err(_timed_out) => client.disconnect(),
         }

@@ -87,8 +87,10 @@ fn quoted(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
 
 /// The index of the closing quote of a string at the start of `text`. `None` if either double quote is missing.
 fn closing_quote(text: &[u8]) -> Option<usize> {
+    if !text.starts_with(b"\"") {
+        return None;
+    }
     let mut escaped = false;
-    (text.first() == Some(&b'"')).then_some(())?;
     for (at, byte) in text.iter().enumerate().skip(1) {
         match byte {
             _ if escaped => escaped = false,

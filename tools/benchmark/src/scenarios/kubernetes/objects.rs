@@ -41,7 +41,10 @@ impl Objects {
 
     /// Takes the next Kubernetes object to create as the benchmark's initial data. `None` once the object numbers reach `end`.
     pub(super) fn take_absent_below(&mut self, end: u64) -> Option<Object> {
-        (self.next < end).then(|| self.take_absent())
+        if self.next >= end {
+            return None;
+        }
+        Some(self.take_absent())
     }
 
     /// Takes a random existing Kubernetes object out of the pool, for one operation's exclusive use. Panics if there is none.

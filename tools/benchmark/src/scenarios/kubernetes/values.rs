@@ -54,7 +54,9 @@ impl Values {
         let mut value = self.manifests[nth.min(MANIFESTS - 1)][..bytes].to_vec();
         let text = format!("{random:016x}");
         let begin = bytes.saturating_sub(text.len()) / 2;
-        value.iter_mut().skip(begin).zip(text.bytes()).for_each(|(byte, new)| *byte = new);
+        for (byte, new) in value.iter_mut().skip(begin).zip(text.bytes()) {
+            *byte = new;
+        }
         value.into()
     }
 }

@@ -55,7 +55,9 @@ pub(super) fn watch(printer: Printer, answer: &pb::WatchResponse) -> Vec<u8> {
 fn pairs(printer: Printer, pairs: &[KeyValue], out: &mut Vec<u8>) {
     let mut line = |bytes: &[u8]| {
         if printer.hex {
-            bytes.iter().for_each(|byte| out.extend(format!("\\x{byte:02x}").into_bytes()));
+            for byte in bytes {
+                out.extend(format!("\\x{byte:02x}").into_bytes());
+            }
         } else {
             out.extend_from_slice(bytes);
         }

@@ -78,8 +78,8 @@ pub(super) async fn read(
             (None, Some(_)) => Ordering::Greater,
             (Some(old), Some(new)) => old.cmp(new),
         };
-        let old = before.page.pop_front_if(|_| order.is_le());
-        let new = now.page.pop_front_if(|_| order.is_ge());
+        let old = if order.is_le() { before.page.pop_front() } else { None };
+        let new = if order.is_ge() { now.page.pop_front() } else { None };
         let seen = new.as_ref().map_or(0, |new| new.mod_revision);
         let is_same = |old: &KeyValue| {
             new.as_ref().is_some_and(|new| new.value == old.value && new.lease == old.lease)
@@ -137,12 +137,17 @@ impl Pages {
 
     /// The next key, which stays at the front of `page`. Requests the next page if necessary. `None` at the end of the range.
     async fn peek(&mut self, client: &Client) -> Result<Option<&Bytes>, Failure> {
-        if let Some(request) = self.next.take_if(|_| self.page.is_empty()) {
+        if self.page.is_empty()
+            && let Some(request) = self.next.take()
+        {
             let page = client.call(&RANGE, &request).await;
             let page = page.map_err(|failure| explain(failure, request.revision))?;
-            let last = page.kvs.last().filter(|_| page.more);
-            let key = last.map(|last| [&last.key[..], b"\0"].concat().into());
-            self.next = key.map(|key| pb::RangeRequest { key, ..request });
+            if page.more
+                && let Some(last) = page.kvs.last()
+            {
+                let key = [&last.key[..], b"\0"].concat().into();
+                self.next = Some(pb::RangeRequest { key, ..request });
+            }
             self.page = page.kvs.into();
         }
         Ok(self.page.front().map(|kv| &kv.key))

@@ -173,7 +173,10 @@ async fn hash_all(
             Err(failure) => return Err(failure.context(&member.endpoint)),
         }
     }
-    Ok((hashes.len() == members.len()).then_some(hashes))
+    if hashes.len() < members.len() {
+        return Ok(None);
+    }
+    Ok(Some(hashes))
 }
 
 #[cfg(test)]

@@ -187,7 +187,9 @@ impl Collected {
         };
         for watch in &self.watches {
             for (at, response) in &watch.responses {
-                response.events.iter().for_each(|event| add(revision_of(event), *at));
+                for event in &response.events {
+                    add(revision_of(event), *at);
+                }
             }
         }
         for operation in &self.operations {

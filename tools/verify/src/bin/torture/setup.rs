@@ -108,8 +108,11 @@ impl Setup {
         }
         end_group(pid);
         let code = child.wait().ok().and_then(|status| status.code());
+        if !ended {
+            return None;
+        }
         // A panic of a release build ends with a signal and without an exit code.
-        ended.then(|| code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
+        Some(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
     }
 
     fn command(&self, cli: &Cli, seed: u64) -> Result<Command, String> {

@@ -40,13 +40,13 @@ pub(crate) async fn run(
     let mut total = Total::default();
     let mut before = None;
     for nth in order {
-        replace(cluster, record, nth, ("the newer", new), &mut total).await?;
+        replace(cluster, record, nth, "the newer", new, &mut total).await?;
         if let Some(before) = before.replace(nth) {
-            replace(cluster, record, before, (OLDER, old), &mut total).await?;
+            replace(cluster, record, before, OLDER, old, &mut total).await?;
         }
     }
     if let Some(last) = before {
-        replace(cluster, record, last, (OLDER, old), &mut total).await?;
+        replace(cluster, record, last, OLDER, old, &mut total).await?;
     }
     let waited = total.longest_wait.as_secs_f64() * 1e3;
     println!("{} failed requests, the longest wait took {waited:.0} ms", total.failed);
@@ -58,7 +58,8 @@ async fn replace(
     cluster: &mut Cluster,
     record: &Arc<Record>,
     nth: usize,
-    (release, program): (&str, &Path),
+    release: &str,
+    program: &Path,
     total: &mut Total,
 ) -> Result<(), String> {
     let role = if cluster.leader().await == Some(nth) { "leader" } else { "follower" };

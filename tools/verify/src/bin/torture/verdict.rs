@@ -195,5 +195,7 @@ fn shorten(operation: &mut Operation) {
 }
 
 fn shorten_event(event: &mut Event) {
-    event.kv.iter_mut().chain(&mut event.prev_kv).for_each(|kv| kv.value.truncate(SHOWN_BYTES));
+    for kv in event.kv.iter_mut().chain(&mut event.prev_kv) {
+        kv.value.truncate(SHOWN_BYTES);
+    }
 }

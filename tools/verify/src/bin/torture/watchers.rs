@@ -124,8 +124,12 @@ impl Watcher {
                     let Ok(mut response) = WatchResponse::decode(Bytes::from(message.bytes)) else {
                         return;
                     };
-                    for event in response.events.iter_mut().filter(|_| is_large) {
-                        event.kv.iter_mut().chain(&mut event.prev_kv).for_each(large_values::share);
+                    if is_large {
+                        for event in &mut response.events {
+                            for kv in event.kv.iter_mut().chain(&mut event.prev_kv) {
+                                large_values::share(kv);
+                            }
+                        }
                     }
                     if !self.handle(watch, at, response) {
                         return;
