@@ -70,7 +70,7 @@ impl Setup {
         }
         setup.namespaces = Some(Namespaces::create(KIND, members)?);
         for nth in 0..members {
-            let name = crate::cluster::name(nth);
+            let name = urd_tools::member::name(nth);
             match Disk::mount(setup.directory.path(), &name, DISK_BYTES) {
                 Ok(disk) => setup.disks.push(disk),
                 Err(error) => {
@@ -108,8 +108,11 @@ impl Setup {
         }
         end_group(pid);
         let code = child.wait().ok().and_then(|status| status.code());
+        if !ended {
+            return None;
+        }
         // A panic of a release build ends with a signal and without an exit code.
-        ended.then(|| code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
+        Some(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
     }
 
     fn command(&self, cli: &Cli, seed: u64) -> Result<Command, String> {
