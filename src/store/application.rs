@@ -1,46 +1,56 @@
-//! How far the current entry is applied.
+//! Applies the requests of an entry in slices.
+//!
+//! An entry may delete millions of keys, or compare them. So it can be applied in slices of [`work`](super::work), between which
+//! the member responds to its peers. Nothing is published and no other entry is applied until its last slice, so the result does
+//! not depend on where the slices end.
 
-use std::collections::VecDeque;
+use std::task::{Poll, ready};
 
 use urd_base::ids::Index;
 
-use super::draft::Drafting;
+use super::apply::{Applier, Progress};
+use super::command::Batch;
 use super::outcome::Outcome;
-use super::prefetch::LookUp;
-use super::{mirror, txn, v2};
 
-/// The state of applying the current raft entry, which is kept while a long entry is paused.
-#[derive(Debug, Default)]
-pub(super) struct Application {
-    pub(super) paused: Option<Box<Paused>>,
-    /// Whether the current entry is [from etcd's log](super::command::FromEtcd).
-    pub(super) is_from_etcd: bool,
-    /// Results of index look-ups that other threads have made for the current entry's puts, in the order of its commands.
-    pub(super) look_ups: VecDeque<LookUp>,
-    /// Number of the current entry's commands, from the first on, for which the index look-ups are done.
-    pub(super) looked_up: usize,
-}
-
-/// A long raft entry that is partly applied, with the state needed to resume it.
+/// How far a raft entry is applied. The store keeps it while a long entry is paused.
 #[derive(Debug)]
-pub(super) struct Paused {
-    pub(super) index: Index,
-    /// The outcomes of the requests applied so far, in a raft entry that takes several passes to apply.
-    pub(super) outcomes: Vec<Outcome>,
-    pub(super) progress: Progress,
+pub(super) struct Application {
+    index: Index,
+    /// The outcomes of the requests applied so far.
+    outcomes: Vec<Outcome>,
+    /// How far the next request is applied.
+    progress: Progress,
 }
 
-/// How far one request of an entry is applied, so that applying can pause and resume.
-#[derive(Debug, Default)]
-pub(super) struct Progress {
-    /// Whether the request has passed the checks of alarms and permissions.
-    pub(super) is_admitted: bool,
-    /// Number of key changes so far in the request's new revision.
-    pub(super) changes: u32,
-    pub(super) drafting: Drafting,
-    pub(super) txn: txn::Progress,
-    /// In a request that expires a list of leases: the position of the next lease to expire.
-    pub(super) leases: usize,
-    pub(super) copied: mirror::Unwritten,
-    pub(super) v2: v2::Progress,
+impl Application {
+    pub(super) fn new(index: Index, batch: &Batch) -> Self {
+        Self { index, outcomes: Vec::with_capacity(batch.len()), progress: Progress::default() }
+    }
+
+    /// Applies the remaining requests of `batch`, and returns all outcomes. `Pending` if the budget `work` runs out first.
+    pub(super) fn run(
+        &mut self,
+        applier: &mut Applier<'_>,
+        batch: &Batch,
+        work: &mut usize,
+    ) -> Poll<Vec<Outcome>> {
+        for (command, caller) in batch.requests().skip(self.outcomes.len()) {
+            applier.look_up(batch, self.outcomes.len());
+            if *work == 0 {
+                return Poll::Pending;
+            }
+            let outcome = ready!(applier.apply(command, caller, &mut self.progress, work));
+            self.progress.assert_ended();
+            self.outcomes.push(outcome);
+            self.progress = Progress::default();
+        }
+        assert_eq!(self.outcomes.len(), batch.len(), "invariant: each request has one outcome");
+        Poll::Ready(std::mem::take(&mut self.outcomes))
+    }
+
+    /// Panics unless this application has paused in the entry `index`, which has the requests `batch`.
+    pub(super) fn assert_paused_in(&self, index: Index, batch: &Batch) {
+        assert_eq!(self.index, index, "invariant: a paused entry is continued first");
+        assert!(self.outcomes.len() < batch.len(), "invariant: it paused in this batch");
+    }
 }

@@ -1,149 +1,80 @@
-//! Applies entries.
-//!
-//! An entry may delete millions of keys, or compare them. So it can be applied in slices of [`work`], between which
-//! the member responds to its peers. Nothing is published and no other entry is applied until its last slice, so the result does
-//! not depend on where the slices end.
+//! Applies one request: checks that it is allowed, and hands it to the part of the store that it changes.
 
-use std::collections::VecDeque;
 use std::task::{Poll, ready};
 
 use urd_base::error::Rejected;
-use urd_base::ids::{Index, LeaseId, Revision, Term};
+use urd_base::ids::{Index, LeaseId, Revision};
 use urd_base::version::Feature;
-use urd_engine::Residence;
+use urd_engine::Engine;
 use urd_proto::etcdserverpb::response_op::Response as Operation;
-use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
+use urd_proto::etcdserverpb::{CompactionResponse, PutRequest, TxnRequest};
 
 use super::alarm::{self, Raised};
-use super::application::{Paused, Progress};
 use super::auth::{self, Caller};
 use super::command::{Batch, Command, LeaseExpiry};
+use super::compactions::Compactions;
 use super::compressed::Values;
+use super::draft::Drafting;
+use super::encoding::header;
+use super::lease::LeaseChange;
 use super::lease_requests::Leases;
+use super::look_ups::LookUps;
 use super::meta::Meta;
-use super::mvcc::{Writer, check_put};
+use super::mirror::{self, Migrator};
+use super::mvcc::{Scratch, Writer, check_put};
 use super::outcome::{Outcome, Response};
-use super::prefetch::LookUp;
-use super::store::Store;
-use super::work::{self, at_once, spend};
+use super::state::State;
+use super::work::{self, spend};
+use super::{membership, txn, v2};
 
-impl Store {
-    /// Applies one entry: its requests in order, with one outcome for each. Every entry is applied once and in the log's order.
-    /// Readers see the changes after [`Store::publish`].
-    pub fn apply(&mut self, index: Index, term: Term, batch: &Batch) -> Vec<Outcome> {
-        at_once(|work| self.apply_slice(index, term, batch, work))
+/// How far one request of an entry is applied, so that applying can pause and resume.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    /// Whether the request has passed the checks of alarms and permissions.
+    is_admitted: bool,
+    /// Number of key changes so far in the request's new revision.
+    changes: u32,
+    drafting: Drafting,
+    txn: txn::Progress,
+    /// In a request that expires a list of leases: the position of the next lease to expire.
+    leases: usize,
+    copied: mirror::Unwritten,
+    v2: v2::Progress,
+}
+
+impl Progress {
+    pub(super) fn assert_ended(&self) {
+        debug_assert_eq!(self.changes, 0, "invariant: a request ends its revision");
+        debug_assert!(self.drafting.is_empty(), "invariant: a response takes its reads");
     }
+}
 
-    /// Applies a raft entry. Returns `Pending` when the budget `work` is spent: the next call must be for the same entry.
-    pub fn apply_slice(
-        &mut self,
-        index: Index,
-        term: Term,
-        batch: &Batch,
-        work: &mut usize,
-    ) -> Poll<Vec<Outcome>> {
-        let (mut outcomes, mut progress) = if let Some(paused) = self.application.paused.take() {
-            assert_eq!(paused.index, index, "invariant: a paused entry is continued first");
-            assert!(paused.outcomes.len() < batch.len(), "invariant: it paused in this batch");
-            (paused.outcomes, paused.progress)
-        } else {
-            self.begin_entry(index, term, batch);
-            (Vec::with_capacity(batch.len()), Progress::default())
-        };
-        for (command, caller) in batch.requests().skip(outcomes.len()) {
-            if outcomes.len() >= self.application.looked_up && batch.len() > 1 {
-                self.look_up(batch, outcomes.len());
-            }
-            let outcome = match *work {
-                0 => Poll::Pending,
-                _ => self.apply_command(index, (command, caller), &mut progress, work),
-            };
-            let Poll::Ready(outcome) = outcome else {
-                self.application.paused = Some(Box::new(Paused { index, outcomes, progress }));
-                return Poll::Pending;
-            };
-            debug_assert_eq!(progress.changes, 0, "invariant: a request ends its revision");
-            debug_assert!(progress.drafting.is_empty(), "invariant: a response takes its reads");
-            outcomes.push(outcome);
-            progress = Progress::default();
+/// Applies the requests of one raft entry. It borrows the parts of the store that requests change, and cannot publish them.
+pub(super) struct Applier<'a> {
+    pub(super) engine: &'a mut Engine,
+    pub(super) state: &'a mut State,
+    pub(super) compactions: &'a mut Compactions,
+    pub(super) scratch: &'a mut Scratch,
+    pub(super) look_ups: &'a mut LookUps,
+    pub(super) lease_changes: &'a mut Vec<LeaseChange>,
+    pub(super) auth_changes: &'a mut Vec<auth::Change>,
+    /// Raft index of the entry.
+    pub(super) index: Index,
+    /// Whether the entry is [from etcd's log](super::command::FromEtcd).
+    pub(super) is_from_etcd: bool,
+}
+
+impl Applier<'_> {
+    /// Looks up the keys of the puts from command number `next` on, unless that is done already.
+    pub(super) fn look_up(&mut self, batch: &Batch, next: usize) {
+        if self.look_ups.are_due(batch, next) {
+            self.look_ups.prepare(self.engine, batch, next);
         }
-        assert_eq!(outcomes.len(), batch.len(), "invariant: each request has one outcome");
-        self.end_entry(index, term);
-        Poll::Ready(outcomes)
-    }
-
-    /// Accepts index look-ups that other threads have made for the next entry's puts. They save time, and change no outcome.
-    pub fn offer(&mut self, mut look_ups: Vec<LookUp>) {
-        look_ups.sort_unstable_by_key(|it| it.commands.start);
-        self.application.look_ups = look_ups.into();
-    }
-
-    /// Gives the engine the index look-ups for the puts from command `first` on. Does the look-ups if no other thread has.
-    fn look_up(&mut self, batch: &Batch, first: usize) {
-        let offered = self.application.look_ups.pop_front_if(|it| it.commands.start == first);
-        let LookUp { commands, found } = offered.unwrap_or_else(|| {
-            LookUp::of(&self.engine, batch, first..batch.len(), Residence::Memory)
-        });
-        self.application.looked_up = commands.end;
-        self.engine.adopt(found);
-    }
-
-    /// Whether an entry is applied in part. Until its end the store must not be published, compacted or replaced.
-    pub fn is_applying(&self) -> bool {
-        self.application.paused.is_some()
-    }
-
-    /// Applies the requests of an entry until the store has revision `until`, and skips the rest. Returns whether that revision
-    /// is reached.
-    pub fn apply_until(
-        &mut self,
-        index: Index,
-        term: Term,
-        batch: &Batch,
-        until: Revision,
-    ) -> bool {
-        self.begin_entry(index, term, batch);
-        for (command, caller) in batch.requests() {
-            for part in command.revisions() {
-                if self.state.meta.revision >= until {
-                    break;
-                }
-                // The outcome is dropped: this is a replay, and the client got its response when the entry was first applied.
-                let progress = &mut Progress::default();
-                drop(at_once(|work| self.apply_command(index, (&part, caller), progress, work)));
-            }
-        }
-        self.end_entry(index, term);
-        self.state.meta.revision >= until
-    }
-
-    fn begin_entry(&mut self, index: Index, term: Term, batch: &Batch) {
-        let Meta { applied, term: applied_term, .. } = self.state.meta;
-        assert!(!self.is_applying(), "invariant: entry {index} begins after the last has ended");
-        assert!(index > applied, "invariant: entry {index} comes after entry {applied}");
-        assert!(
-            term >= applied_term,
-            "invariant: no entry goes back from term {applied_term}, but {index} has term {term}"
-        );
-        self.lease_changes.clear();
-        self.auth_changes.clear();
-        self.application.is_from_etcd = batch.origin().is_some();
-        if let Some(origin) = batch.origin() {
-            (0..origin.v2_changes.min(2)).for_each(|_| self.add_v2_event(None, false));
-        }
-    }
-
-    fn end_entry(&mut self, index: Index, term: Term) {
-        self.application.look_ups = VecDeque::new();
-        self.application.looked_up = 0;
-        self.state.meta.applied = index;
-        self.state.meta.term = term;
-        self.state.meta.check();
     }
 
     /// Rejects a request that an alarm, a running migration or missing permissions forbid.
     fn admit(&self, command: &Command, caller: Option<&Caller>) -> Result<(), Rejected> {
-        if self.application.is_from_etcd && matches!(command, Command::V2(_)) {
+        if self.is_from_etcd && matches!(command, Command::V2(_)) {
             return Ok(());
         }
         if let Some(refusal) = self.state.alarms.refusal(command) {
@@ -158,19 +89,21 @@ impl Store {
             {
                 return Err(Rejected::UserNameEmpty);
             }
-            auth::permit(&self.state.auth, &self.engine, caller, command)?;
+            auth::permit(&self.state.auth, self.engine, caller, command)?;
         }
         Ok(())
     }
 
-    fn apply_command(
+    /// Applies a request. Returns `Pending` when the budget `work` is spent: call it again with the same `progress`.
+    pub(super) fn apply(
         &mut self,
-        index: Index,
-        (command, caller): (&Command, Option<&Caller>),
+        command: &Command,
+        caller: Option<&Caller>,
         progress: &mut Progress,
         work: &mut usize,
     ) -> Poll<Outcome> {
-        if !std::mem::replace(&mut progress.is_admitted, true) {
+        if !progress.is_admitted {
+            progress.is_admitted = true;
             self.admit(command, caller)?;
         }
         let Progress { changes, drafting, .. } = progress;
@@ -190,44 +123,45 @@ impl Store {
                 std::mem::take(drafting).into_response(Operation::ResponseDeleteRange(response))
             }
             Command::LeaseRevoke(request) => {
-                let revoked = self.lease(index, changes, |leases| leases.revoke(request, work));
+                let revoked = self.lease(changes, |leases| leases.revoke(request, work));
                 Response::LeaseRevoke(ready!(revoked)?)
             }
-            Command::LeaseExpiry(request) => return self.expire(index, request, progress, work),
+            Command::LeaseExpiry(request) => return self.expire(request, progress, work),
             Command::Mirror(request) => {
-                return self.change_mirror(index, request, &mut progress.copied, work);
+                ready!(self.migrator().apply(request, &mut progress.copied, work))?;
+                Response::Mirror
             }
             Command::V2(request) => {
-                let data = (&mut self.engine, &mut self.state.v2);
-                Response::V2(ready!(progress.v2.apply(data, request, work)))
+                let numbers = &mut self.state.v2;
+                Response::V2(ready!(progress.v2.apply(self.engine, numbers, request, work)))
             }
             Command::V2Expiry(request) => {
-                let data = (&mut self.engine, &mut self.state.v2);
-                Response::V2Expiry(ready!(progress.v2.expire(data, request, work)))
+                let numbers = &mut self.state.v2;
+                Response::V2Expiry(ready!(progress.v2.expire(self.engine, numbers, request, work)))
             }
             _ => {
                 spend(work, work::OPERATION);
-                return self.apply_short(index, command, changes);
+                return self.apply_short(command, changes);
             }
         };
         Poll::Ready(Ok(response))
     }
 
     /// Applies a request that always finishes in one call, such as a compaction, a lease grant or a membership change.
-    fn apply_short(&mut self, index: Index, command: &Command, changes: &mut u32) -> Poll<Outcome> {
+    fn apply_short(&mut self, command: &Command, changes: &mut u32) -> Poll<Outcome> {
         Poll::Ready(match command {
-            Command::Compaction(request) => self.compact(request).map(Response::Compaction),
+            Command::Compaction(request) => self.compact(Revision(request.revision)),
             Command::LeaseGrant(request) => {
-                let granted = self.lease(index, changes, |leases| leases.grant(request).into());
+                let granted = self.lease(changes, |leases| leases.grant(request).into());
                 ready!(granted).map(Response::LeaseGrant)
             }
-            Command::LeaseCheckpoints(request) => ready!(self.lease(index, changes, |leases| {
+            Command::LeaseCheckpoints(request) => ready!(self.lease(changes, |leases| {
                 leases.checkpoint(request);
                 Poll::Ready(Ok(Response::LeaseCheckpoints))
             })),
             Command::Alarm(request) => {
-                let response = alarm::apply(&mut self.engine, self.state.meta.revision, request);
-                self.state.alarms = Raised::read(&self.engine);
+                let response = alarm::apply(self.engine, self.state.meta.revision, request);
+                self.state.alarms = Raised::read(self.engine);
                 Ok(Response::Alarm(response))
             }
             Command::MemberAdd(_)
@@ -237,8 +171,11 @@ impl Store {
             | Command::MemberPublish(_)
             | Command::ClusterVersion(_)
             | Command::Identify(_)
-            | Command::Downgrade(_) => self.change_members(command),
-            Command::Auth(request) => self.change_auth(request).map(Response::Auth),
+            | Command::Downgrade(_) => membership::apply(self.engine, self.state, command),
+            Command::Auth(request) => {
+                auth::apply(self.engine, &mut self.state.auth, self.auth_changes, request)?;
+                Ok(Response::Auth(auth::Response { header: header(self.state.meta.revision) }))
+            }
             Command::Put(_)
             | Command::CompressedPut(_)
             | Command::Txn(_)
@@ -250,6 +187,23 @@ impl Store {
             | Command::V2(_)
             | Command::V2Expiry(_) => unreachable!("invariant: the caller applies it"),
         })
+    }
+
+    fn compact(&mut self, revision: Revision) -> Outcome {
+        self.compactions.compact(&mut self.state.meta, revision)?;
+        Ok(Response::Compaction(CompactionResponse { header: header(self.state.meta.revision) }))
+    }
+
+    fn migrator(&mut self) -> Migrator<'_> {
+        Migrator {
+            engine: self.engine,
+            state: self.state,
+            compactions: self.compactions,
+            scratch: self.scratch,
+            lease_changes: self.lease_changes,
+            auth_changes: self.auth_changes,
+            index: self.index,
+        }
     }
 
     fn put(
@@ -275,10 +229,10 @@ impl Store {
         work: &mut usize,
     ) -> Poll<Outcome> {
         let Progress { changes, drafting, txn, .. } = progress;
-        let limits_compares = self.state.members.version().has(Feature::LimitedCompares)
-            && !self.application.is_from_etcd;
+        let limits_compares =
+            self.state.members.version().has(Feature::LimitedCompares) && !self.is_from_etcd;
         let response = ready!(self.write(values, changes, |writer, meta| {
-            txn.apply((writer, drafting), (meta, limits_compares), request, work)
+            txn.apply(writer, drafting, meta, limits_compares, request, work)
         }))?;
         Poll::Ready(Ok(std::mem::take(drafting).into_response(Operation::ResponseTxn(response))))
     }
@@ -286,7 +240,6 @@ impl Store {
     /// Revokes expired leases until `work` is spent. Each lease's keys are deleted in a separate revision.
     fn expire(
         &mut self,
-        index: Index,
         request: &LeaseExpiry,
         progress: &mut Progress,
         work: &mut usize,
@@ -295,7 +248,7 @@ impl Store {
             if *work == 0 {
                 return Poll::Pending;
             }
-            ready!(self.lease(index, &mut progress.changes, |leases| {
+            ready!(self.lease(&mut progress.changes, |leases| {
                 leases.expire(LeaseId(id), Index(request.as_of), work).map(Ok)
             }))?;
             progress.leases += 1;
@@ -305,15 +258,15 @@ impl Store {
 
     fn lease<T>(
         &mut self,
-        index: Index,
         changes: &mut u32,
         request: impl FnOnce(&mut Leases<'_, '_>) -> Poll<Result<T, Rejected>>,
     ) -> Poll<Result<T, Rejected>> {
-        let mut lease_changes = std::mem::take(&mut self.lease_changes);
+        let index = self.index;
+        let mut lease_changes = std::mem::take(self.lease_changes);
         let result = self.write(Values::Plain, changes, |writer, _| {
             request(&mut Leases { writer, index, changes: &mut lease_changes })
         });
-        self.lease_changes = lease_changes;
+        *self.lease_changes = lease_changes;
         result
     }
 
@@ -326,11 +279,10 @@ impl Store {
         request: impl FnOnce(&mut Writer<'_>, &Meta) -> Poll<Result<T, Rejected>>,
     ) -> Poll<Result<T, Rejected>> {
         if values == Values::Marked {
-            self.mark_compressed();
+            self.state.mark_compressed(self.engine);
         }
         let begin = self.state.meta.revision;
-        let mut writer =
-            Writer::new(&mut self.engine, &mut self.scratch, begin).resume(values, *changes);
+        let mut writer = Writer::new(self.engine, self.scratch, begin).resume(values, *changes);
         let result = request(&mut writer, &self.state.meta);
         *changes = writer.changes();
         let result = ready!(result);

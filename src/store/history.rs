@@ -2,8 +2,8 @@
 //!
 //! | the cluster | gets them |
 //! |---|---|
-//! | is new, or restored | from its founders, before its first entry ([`Store::found`]) |
-//! | is forced from one member | at that start ([`Store::force_new_cluster`]) |
+//! | is new, or restored | from its founders, before its first entry ([`found`](crate::Store::found)) |
+//! | is forced from one member | at that start ([`force_new_cluster`](crate::Store::force_new_cluster)) |
 //! | was formed by an earlier release, or by etcd | by an entry ([`Identify`]), once its version has `Feature::Histories` |
 //!
 //! A member's disk is recorded once, and stays recorded after the member's removal. So two members can see whether they have
@@ -15,11 +15,9 @@ use crc32c::crc32c_append;
 use serde::{Deserialize, Serialize};
 use urd_base::history::{DiskId, History, LogId, Origin, Timeline};
 use urd_base::ids::MemberId;
-use urd_base::version::Feature;
 use urd_engine::{Engine, Reader};
 
 use super::keys;
-use super::store::Store;
 use super::view::View;
 
 /// Most marks that a store keeps. A further one drops the oldest.
@@ -188,42 +186,5 @@ impl View {
             compacted: keys.compact_revision,
             hashes: [keys.hash, tables],
         }
-    }
-}
-
-impl Store {
-    /// Gives data from a backup the history that the backup names.
-    pub fn restore_history(&mut self, history: &History) {
-        self.engine.insert(keys::HISTORY_KEY, &history.encode());
-        self.read_members();
-        self.publish();
-    }
-
-    /// Ends the timeline of restored data at their last entry, and forgets the log and the disks that they came from. The next
-    /// timeline is [pending](Timeline::PENDING) until [`Store::found`]. Later calls leave the branch where it is.
-    pub fn branch_off(&mut self) {
-        if let Some(history) = self.members().history()
-            && history.timeline != Timeline::PENDING
-        {
-            let pending = history.branch(Timeline::PENDING, self.applied(), self.revision());
-            self.engine.insert(keys::HISTORY_KEY, &pending.encode());
-        }
-        self.engine.remove_range(keys::LOG_ID_KEY, keys::DISKS_END);
-        self.read_members();
-        self.publish();
-    }
-
-    /// Gives the first state of a cluster the log that its founders have agreed on. No raft entry records this change: each
-    /// founder makes it. The cluster has at least the version of `Feature::Histories` from here on.
-    pub fn found(&mut self, log: LogId) {
-        assert!(self.members().log().is_none(), "invariant: a log is founded once");
-        let branches = self.members().history().map(|it| it.branches.clone()).unwrap_or_default();
-        let history = History { origin: log.origin, timeline: log.timeline, branches };
-        let version = self.members().version().max(Feature::Histories.needs());
-        self.engine.insert(keys::VERSION_KEY, &[version.0]);
-        self.engine.insert(keys::HISTORY_KEY, &history.encode());
-        self.engine.insert(keys::LOG_ID_KEY, &log.encode());
-        self.read_members();
-        self.publish();
     }
 }

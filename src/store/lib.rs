@@ -4,12 +4,14 @@
 //! [`View`]: an immutable state that any shard can read.
 //!
 //! - [`command`]: the bytes of an entry. [`validate`]: checks of a request before it is proposed.
-//! - `apply`: applies an entry, in slices of `work` if it is long. `application`: how far it is. `estimate`: how long it may be.
-//!   `outcome`: its results.
+//! - `store`: owns all parts, and lends them to the modules below. `founding`: its changes outside of entries. `state`: the
+//!   data that it keeps decoded.
+//! - `application`: applies an entry, in slices of `work` if it is long. `apply`: applies one of its requests. `estimate`: how
+//!   long it may be. `outcome`: its results.
 //! - `keys`, `record`, `meta`: the records in the engine. `check`: checks them. `trees`: converts those of earlier releases.
 //! - `value`, `compressed`, `compression`, `dictionary`: long values are stored compressed.
 //! - `mvcc`: puts and deletions. `txn`, `compare`: transactions. [`lease`], `lease_requests`: leases. [`members`],
-//!   `membership`: the members and their changes.
+//!   `membership`: the members and their changes. `compactions`: the compacted revision.
 //! - `walk`, `scan`, `sorted`, `count`, `range_scan`: ranges. `encoding`: etcd's messages. `draft`: responses to writes, whose
 //!   key-values are read afterwards. `large`: responses encoded in parts. [`watch`]: changes since a revision. `hash`: compares
 //!   members.
@@ -17,7 +19,7 @@
 //!   another program's data.
 //! - [`storage`]: opens the store's directory, receives snapshots into it, and converts it. [`tree`]: the B+tree in which earlier
 //!   releases kept all data.
-//! - `prefetch`: reads pages before the log shard needs them.
+//! - `prefetch`: reads pages before the log shard needs them. `look_ups`: finds the keys of an entry's puts together.
 //! - [`auth`]: users and roles. [`v2`]: the keyspace of etcd's v2 API. [`mirror`]: a migration from another cluster.
 //!
 //! # What it may know
@@ -55,6 +57,7 @@ mod apply;
 mod change_id;
 mod changes;
 mod check;
+mod compactions;
 mod compare;
 pub mod compressed;
 mod compression;
@@ -64,10 +67,12 @@ mod draft;
 mod encoding;
 mod estimate;
 mod fault;
+mod founding;
 mod hash;
 mod keys;
 mod large;
 mod lease_requests;
+mod look_ups;
 mod membership;
 mod meta;
 mod mvcc;
@@ -77,6 +82,7 @@ mod range_scan;
 mod record;
 mod scan;
 mod sorted;
+mod state;
 mod store;
 mod tables;
 mod trees;
@@ -104,7 +110,7 @@ pub use store::Store;
 pub use tables::Table;
 pub use txn::{TxnRead, has_writes, is_read_only, is_serializable};
 pub use value::Value;
-pub use versions::{Version, for_each_version};
+pub use versions::{Version, for_each_change, for_each_version};
 pub use view::View;
 
 pub use urd_engine::Statistics;

@@ -1,26 +1,31 @@
-//! The store: opens it, publishes its views, and runs its background work.
+//! The store: owns the engine and the decoded state, applies entries, publishes views, and hands out background work.
 
 use std::sync::Arc;
+use std::task::Poll;
 
-use urd_base::error::Rejected;
-use urd_base::ids::{Index, Revision, Term};
+use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_engine::{Disk, Done, Engine, Failure, Finished, Job, Kind, Reader, Statistics, Wanted};
-use urd_proto::etcdserverpb::{CompactionRequest, CompactionResponse};
 
-use super::alarm::Raised;
 use super::application::Application;
-use super::auth;
+use super::apply::{Applier, Progress};
+use super::auth::{self, Auth};
 use super::check::check;
-use super::encoding::header;
+use super::command::Batch;
+use super::compactions::Compactions;
 use super::fault::Fault;
-use super::keys::{COMPRESSED_KEY, META_KEY, V2_NUMBERS_KEY};
+use super::keys::{META_KEY, V2_NUMBERS_KEY};
 use super::lease::LeaseChange;
-use super::members;
+use super::look_ups::LookUps;
+use super::members::{self, Members};
 use super::meta::Meta;
-use super::mirror;
+use super::mirror::{Hold, Mirror};
 use super::mvcc::Scratch;
-use super::v2;
-use super::view::{Compaction, Parts, State, View};
+use super::outcome::Outcome;
+use super::prefetch::LookUp;
+use super::state::State;
+use super::v2::V2Importer;
+use super::view::{Parts, View};
+use super::work::at_once;
 
 /// The state machine that applies raft entries. Only its owner writes; other threads read its published views.
 #[derive(Debug, Default)]
@@ -30,16 +35,15 @@ pub struct Store {
     pub(super) state: State,
     /// The state that readers see: a copy made by the last [`Store::publish`].
     published: State,
-    /// The revision up to which a compaction has begun to remove old versions of keys, so that they may be missing.
-    pub(super) started_compaction: Revision,
-    /// The compacted revision before and after the last compaction. `None` if there was none since the store was opened.
-    compaction: Option<Compaction>,
-    pub(super) scratch: Scratch,
-    pub(super) application: Application,
+    compactions: Compactions,
+    scratch: Scratch,
+    /// A long entry that is applied in part.
+    paused: Option<Box<Application>>,
+    look_ups: LookUps,
     /// The changes of leases that the last applied raft entry has made, in order.
-    pub(super) lease_changes: Vec<LeaseChange>,
+    lease_changes: Vec<LeaseChange>,
     /// The logins and token invalidations of the last applied entry.
-    pub(super) auth_changes: Vec<auth::Change>,
+    auth_changes: Vec<auth::Change>,
 }
 
 impl Store {
@@ -61,20 +65,10 @@ impl Store {
         if meta.finished_compaction > meta.compacted {
             return Err(Fault::new("changes are removed that are not compacted"));
         }
-        let state = State {
-            meta,
-            members: Arc::new(members::open(&engine)?),
-            auth: Arc::new(auth::open(&engine)?),
-            alarms: Raised::read(&engine),
-            v2: v2::Numbers::open(&engine)?,
-            mirror: mirror::open(&engine)?.map(Arc::new),
-            hold: mirror::Hold::open(&engine)?,
-            has_compressed: engine.get(COMPRESSED_KEY).is_some(),
-            recent_counts: Arc::default(),
-        };
+        let state = State::open(&engine, meta)?;
         // Assume that all compacted changes may be gone: the data may come from a member or an etcd that has removed them.
-        let started_compaction = meta.compacted;
-        let mut store = Self { engine, state, started_compaction, ..Self::default() };
+        let compactions = Compactions { started: meta.compacted, last: None };
+        let mut store = Self { engine, state, compactions, ..Self::default() };
         store.publish_engine();
         Ok(store)
     }
@@ -85,40 +79,120 @@ impl Store {
         store
     }
 
+    /// Applies one entry: its requests in order, with one outcome for each. Every entry is applied once and in the log's order.
+    /// Readers see the changes after [`Store::publish`].
+    pub fn apply(&mut self, index: Index, term: Term, batch: &Batch) -> Vec<Outcome> {
+        at_once(|work| self.apply_slice(index, term, batch, work))
+    }
+
+    /// Applies a raft entry. Returns `Pending` when the budget `work` is spent: the next call must be for the same entry.
+    pub fn apply_slice(
+        &mut self,
+        index: Index,
+        term: Term,
+        batch: &Batch,
+        work: &mut usize,
+    ) -> Poll<Vec<Outcome>> {
+        let mut application = if let Some(paused) = self.paused.take() {
+            paused.assert_paused_in(index, batch);
+            *paused
+        } else {
+            self.begin_entry(index, term, batch);
+            Application::new(index, batch)
+        };
+        let outcomes = application.run(&mut self.applier(index, batch), batch, work);
+        match outcomes {
+            Poll::Ready(_) => self.end_entry(index, term),
+            Poll::Pending => self.paused = Some(Box::new(application)),
+        }
+        outcomes
+    }
+
+    /// Applies the requests of an entry until the store has revision `until`, and skips the rest. Returns whether that revision
+    /// is reached.
+    pub fn apply_until(
+        &mut self,
+        index: Index,
+        term: Term,
+        batch: &Batch,
+        until: Revision,
+    ) -> bool {
+        self.begin_entry(index, term, batch);
+        let mut applier = self.applier(index, batch);
+        for (command, caller) in batch.requests() {
+            for part in command.revisions() {
+                if applier.state.meta.revision >= until {
+                    break;
+                }
+                // The outcome is dropped: this is a replay, and the client got its response when the entry was first applied.
+                drop(at_once(|work| applier.apply(&part, caller, &mut Progress::default(), work)));
+            }
+        }
+        self.end_entry(index, term);
+        self.state.meta.revision >= until
+    }
+
+    fn begin_entry(&mut self, index: Index, term: Term, batch: &Batch) {
+        let Meta { applied, term: applied_term, .. } = self.state.meta;
+        assert!(!self.is_applying(), "invariant: entry {index} begins after the last has ended");
+        assert!(index > applied, "invariant: entry {index} comes after entry {applied}");
+        assert!(
+            term >= applied_term,
+            "invariant: no entry goes back from term {applied_term}, but {index} has term {term}"
+        );
+        self.lease_changes.clear();
+        self.auth_changes.clear();
+        if let Some(origin) = batch.origin() {
+            for _ in 0..origin.v2_changes.min(2) {
+                self.v2_importer().add_event(None, false);
+            }
+        }
+    }
+
+    fn applier(&mut self, index: Index, batch: &Batch) -> Applier<'_> {
+        Applier {
+            engine: &mut self.engine,
+            state: &mut self.state,
+            compactions: &mut self.compactions,
+            scratch: &mut self.scratch,
+            look_ups: &mut self.look_ups,
+            lease_changes: &mut self.lease_changes,
+            auth_changes: &mut self.auth_changes,
+            index,
+            is_from_etcd: batch.origin().is_some(),
+        }
+    }
+
+    fn end_entry(&mut self, index: Index, term: Term) {
+        self.look_ups = LookUps::default();
+        self.state.meta.applied = index;
+        self.state.meta.term = term;
+        self.state.meta.check();
+    }
+
+    /// Accepts index look-ups that other threads have made for the next entry's puts. They save time, and change no outcome.
+    pub fn offer(&mut self, look_ups: Vec<LookUp>) {
+        self.look_ups.offer(look_ups);
+    }
+
+    /// Whether an entry is applied in part. Until its end the store must not be published, compacted or replaced.
+    pub fn is_applying(&self) -> bool {
+        self.paused.is_some()
+    }
+
+    /// Write access to v2's nodes and events, for an import from etcd's files.
+    pub fn v2_importer(&mut self) -> V2Importer<'_> {
+        V2Importer { engine: &mut self.engine, numbers: &mut self.state.v2 }
+    }
+
+    /// The logins and token invalidations of the last applied entry, in order.
+    pub fn auth_changes(&self) -> &[auth::Change] {
+        &self.auth_changes
+    }
+
     /// The changes of leases that the last applied entry has made, in order. The leader's lessor sets its timers by them.
     pub fn lease_changes(&self) -> &[LeaseChange] {
         &self.lease_changes
-    }
-
-    /// Records that the store may have compressed values.
-    pub(super) fn mark_compressed(&mut self) {
-        if !self.state.has_compressed {
-            self.state.has_compressed = true;
-            self.engine.insert(COMPRESSED_KEY, &[]);
-        }
-    }
-
-    pub(super) fn compact(
-        &mut self,
-        request: &CompactionRequest,
-    ) -> Result<CompactionResponse, Rejected> {
-        let revision = Revision(request.revision);
-        if revision <= self.state.meta.compacted {
-            return Err(Rejected::Compacted);
-        }
-        if revision > self.state.meta.revision {
-            return Err(Rejected::FutureRevision);
-        }
-        self.compaction = Some(Compaction { from: self.state.meta.compacted, to: revision });
-        self.state.meta.compacted = revision;
-        Ok(CompactionResponse { header: header(self.state.meta.revision) })
-    }
-
-    /// Sets the applied index and term of a new store. Its raft log will begin after that entry.
-    pub(super) fn begin_at(&mut self, applied: Index, term: Term) {
-        assert!(!self.is_applying(), "invariant: the position changes between entries");
-        self.state.meta.applied = applied;
-        self.state.meta.term = term;
     }
 
     /// The revision of the last compaction, if the engine has yet to remove the old versions of keys. `None` while a migration is
@@ -126,8 +200,11 @@ impl Store {
     pub fn pending_compaction(&self) -> Option<Revision> {
         let Meta { compacted, finished_compaction, .. } = self.state.meta;
         let is_complete =
-            !self.is_copying() && self.mirror().is_none_or(|it| it.revision >= compacted.0);
-        (finished_compaction != compacted && is_complete).then_some(compacted)
+            !self.state.is_copying() && self.mirror().is_none_or(|it| it.revision >= compacted.0);
+        if finished_compaction == compacted || !is_complete {
+            return None;
+        }
+        Some(compacted)
     }
 
     /// The next background job of the engine. All applied entries must be published.
@@ -157,7 +234,7 @@ impl Store {
     pub fn finish_job(&mut self, done: Done) -> Result<Finished, Failure> {
         let finished = self.engine.finish(done);
         self.state.meta.finished_compaction = removed_until(&self.engine);
-        self.started_compaction = self.started_compaction.max(self.state.meta.finished_compaction);
+        self.compactions.record_removal(self.state.meta.finished_compaction);
         self.state.meta.check();
         finished
     }
@@ -180,7 +257,9 @@ impl Store {
             let Some(job) = self.next_job(Wanted { checkpoint, compacted, merges: true }) else {
                 return Ok(());
             };
-            checkpoint &= job.kind() != Kind::Checkpoint;
+            if job.kind() == Kind::Checkpoint {
+                checkpoint = false;
+            }
             self.finish_job(job.run(disk).await)?;
         }
     }
@@ -198,8 +277,8 @@ impl Store {
     }
 
     /// Begins a defragmentation (`true`), or cancels it (`false`).
-    pub fn set_defragmenting(&mut self, is_so: bool) {
-        self.engine.set_defragmenting(is_so);
+    pub fn set_defragmenting(&mut self, enabled: bool) {
+        self.engine.set_defragmenting(enabled);
     }
 
     /// Makes all applied changes visible to readers.
@@ -210,7 +289,7 @@ impl Store {
 
     fn publish_engine(&mut self) {
         assert!(!self.is_applying(), "invariant: readers see whole entries");
-        if self.is_copying() {
+        if self.state.is_copying() {
             // Drop the cached key counts of ranges: a migration's initial copy adds keys at past revisions, which outdates them.
             self.state.recent_counts = Arc::default();
         }
@@ -227,8 +306,7 @@ impl Store {
         View::new(Parts {
             snapshot: self.engine.snapshot(),
             state: self.published.clone(),
-            started_compaction: self.started_compaction,
-            compaction: self.compaction,
+            compactions: self.compactions,
         })
     }
 
@@ -244,6 +322,31 @@ impl Store {
 
     pub fn term(&self) -> Term {
         self.state.meta.term
+    }
+
+    /// The members as of the last applied entry, published or not.
+    pub fn members(&self) -> &Members {
+        &self.state.members
+    }
+
+    /// Whether a member was removed, as of the last applied entry.
+    pub fn is_removed(&self, id: MemberId) -> bool {
+        members::is_removed(&self.engine, id)
+    }
+
+    /// The users and roles as of the last applied entry, published or not.
+    pub fn auth(&self) -> &Arc<Auth> {
+        &self.state.auth
+    }
+
+    /// Progress of the migration, as of the last applied entry. `None`: this cluster follows no other one.
+    pub fn mirror(&self) -> Option<&Mirror> {
+        self.state.mirror.as_deref()
+    }
+
+    /// The record that keeps etcd's leases from expiring after a migration, as of the last applied entry. `None`: all may expire.
+    pub fn hold(&self) -> Option<Hold> {
+        self.state.hold
     }
 
     /// Checks the consistency of the published data, and returns the faults found. Takes time proportional to the data's size.

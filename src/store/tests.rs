@@ -32,7 +32,7 @@ use urd_wal::disk::memory::MemoryDisk;
 
 use super::command::{Batch, BatchBuilder, ClusterVersion, Command};
 use super::{Outcome, Response, Store, View, check};
-use crate::storage;
+use crate::{membership, storage};
 
 /// A store to which commands are applied one after the other, as from a raft log.
 #[derive(Default)]
@@ -56,7 +56,7 @@ impl Feed {
     /// Raises the cluster version without an entry, so that indexes stay those of the model.
     fn upgrade(&mut self) {
         let raise = Command::ClusterVersion(ClusterVersion::new(UNDERSTOOD.highest));
-        ok(self.store.change_members(&raise));
+        ok(membership::apply(&mut self.store.engine, &mut self.store.state, &raise));
     }
 
     /// Applies an entry with one command, after encoding and decoding it.

@@ -101,8 +101,10 @@ impl Progress {
     /// Runs a transaction until it ends or `work` is spent. The next call continues it.
     pub(super) fn apply(
         &mut self,
-        (writer, drafting): (&mut Writer<'_>, &mut Drafting),
-        (meta, limits_compares): (&Meta, bool),
+        writer: &mut Writer<'_>,
+        drafting: &mut Drafting,
+        meta: &Meta,
+        limits_compares: bool,
         request: &TxnRequest,
         work: &mut usize,
     ) -> Poll<Result<TxnResponse, Rejected>> {

@@ -37,17 +37,15 @@ pub fn for_each_version<B>(
     )
 }
 
-impl Store {
-    /// Calls `each` for the changes from revision `first` on, in order, until it breaks. Unpublished changes are included.
-    pub fn for_each_change<B>(
-        &self,
-        first: Revision,
-        mut each: impl FnMut(Version<'_>) -> ControlFlow<B>,
-    ) -> ControlFlow<B> {
-        self.engine.changes(ChangeId::first_of(first).into()).try_for_each(|change| {
-            let ChangeId { main: mod_revision, sub } = change.id.into();
-            let value = Live::of_change(&change).map(|live| live.record);
-            each(Version { key: change.key.to_vec(), mod_revision, sub, value })
-        })
-    }
+/// Calls `each` for the changes from revision `first` on, in order, until it breaks. Unpublished changes are included.
+pub fn for_each_change<B>(
+    store: &Store,
+    first: Revision,
+    mut each: impl FnMut(Version<'_>) -> ControlFlow<B>,
+) -> ControlFlow<B> {
+    store.engine().changes(ChangeId::first_of(first).into()).try_for_each(|change| {
+        let ChangeId { main: mod_revision, sub } = change.id.into();
+        let value = Live::of_change(&change).map(|live| live.record);
+        each(Version { key: change.key.to_vec(), mod_revision, sub, value })
+    })
 }

@@ -7,10 +7,12 @@ use urd_engine::{Export, Snapshot};
 
 use super::alarm::Raised;
 use super::auth::state::Auth;
+use super::compactions::Compactions;
 use super::count::RecentCounts;
 use super::members::Members;
 use super::meta::Meta;
 use super::mirror::{Hold, Mirror};
+use super::state::State;
 use super::v2::meta::Numbers;
 use crate::tree::{Format, Stamp};
 
@@ -22,31 +24,7 @@ pub struct View(Arc<Parts>);
 pub(super) struct Parts {
     pub(super) snapshot: Snapshot,
     pub(super) state: State,
-    pub(super) started_compaction: Revision,
-    pub(super) compaction: Option<Compaction>,
-}
-
-/// The store's state that is kept decoded in memory: log position, revisions, members, users, alarms and migration.
-#[derive(Clone, Debug, Default)]
-pub(super) struct State {
-    pub(super) meta: Meta,
-    pub(super) members: Arc<Members>,
-    pub(super) auth: Arc<Auth>,
-    pub(super) alarms: Raised,
-    pub(super) v2: Numbers,
-    pub(super) mirror: Option<Arc<Mirror>>,
-    pub(super) hold: Option<Hold>,
-    /// Whether the store may contain [compressed values](super::compressed).
-    pub(super) has_compressed: bool,
-    pub(super) recent_counts: Arc<RecentCounts>,
-}
-
-/// The last compaction since the store was opened.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Compaction {
-    /// The revision up to which the store was already compacted when this compaction was requested.
-    pub(super) from: Revision,
-    pub(super) to: Revision,
+    pub(super) compactions: Compactions,
 }
 
 impl View {
@@ -124,7 +102,7 @@ impl View {
 
     /// The compacted revision as it was before the last compaction. `None` without a compaction since the store was opened.
     pub(crate) fn compacted_before(&self) -> Option<Revision> {
-        self.0.compaction.filter(|last| last.to == self.compacted()).map(|last| last.from)
+        self.0.compactions.last.filter(|last| last.to == self.compacted()).map(|last| last.from)
     }
 
     /// Superseded changes up to this revision have been removed. A *physical* compaction waits for this.
@@ -134,7 +112,7 @@ impl View {
 
     /// Superseded changes before this revision may be missing, because their removal has begun.
     pub fn started_compaction(&self) -> Revision {
-        self.0.started_compaction
+        self.0.compactions.started
     }
 
     /// Number of live keys at the newest revision.

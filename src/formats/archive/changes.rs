@@ -53,7 +53,8 @@ pub async fn for_each_change<D: Disk, B>(
         let first = Revision(before.0 + 1).max(*window.revisions.start());
         before = store.revision();
         if window.times.contains(&time) {
-            broken = store.for_each_change(first, |change| each(time, change)).break_value();
+            broken =
+                urd_store::for_each_change(store, first, |change| each(time, change)).break_value();
         }
         broken.is_none() && time <= *window.times.end()
     };

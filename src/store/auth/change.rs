@@ -18,86 +18,85 @@ use urd_proto::etcdserverpb::{
 };
 
 use super::ranges::is_valid;
-use super::request::{AuthRequest, Authenticate, Change, Response};
+use super::request::{AuthRequest, Authenticate, Change};
 use super::state::{Auth, ROOT, Role, User};
-use crate::encoding::header;
 use crate::keys;
 use crate::mirror::Users;
-use crate::store::Store;
 
-impl Store {
-    /// The users and roles as of the last applied entry, published or not.
-    pub fn auth(&self) -> &Arc<Auth> {
-        &self.state.auth
-    }
+/// Applies a request of the Auth API, such as adding a user. The caller's permission must already be checked. Adds logins and
+/// token invalidations to `changes`.
+pub(crate) fn apply(
+    engine: &mut Engine,
+    auth: &mut Arc<Auth>,
+    changes: &mut Vec<Change>,
+    request: &AuthRequest,
+) -> Result<(), Rejected> {
+    Editor { engine, auth, changes }.apply(request)
+}
 
-    /// The logins and token invalidations of the last applied entry, in order.
-    pub fn auth_changes(&self) -> &[Change] {
-        &self.auth_changes
+/// Replaces all users and roles by those of another cluster. Adds token invalidations to `changes`.
+pub(crate) fn replace(
+    engine: &mut Engine,
+    auth: &mut Arc<Auth>,
+    changes: &mut Vec<Change>,
+    request: &Users,
+) -> Result<(), Rejected> {
+    let new = decode_copied(request)?;
+    if new == **auth {
+        return Ok(());
     }
+    let before = std::mem::replace(auth, Arc::new(new));
+    for old in before.users() {
+        let new = auth.user(old.name());
+        if new.is_none_or(|new| new.password_hash() != old.password_hash()) {
+            changes.push(Change::Logout { user: Arc::clone(old.name()) });
+        }
+    }
+    match (before.is_enabled, request.is_enabled) {
+        (false, true) => changes.push(Change::Enabled),
+        (true, false) => changes.push(Change::Disabled),
+        _ => {}
+    }
+    write_all(engine, auth, &before);
+    Ok(())
+}
 
-    /// Applies a request of the Auth API, such as adding a user. The caller's permission must already be checked.
-    pub(crate) fn change_auth(&mut self, request: &AuthRequest) -> Result<Response, Rejected> {
-        let Self { engine, state, auth_changes: changes, .. } = self;
-        Editor { engine, auth: &mut state.auth, changes }.apply(request)?;
-        Ok(Response { header: header(self.revision()) })
+/// Decodes the users and roles of another cluster. Fails if they are invalid.
+fn decode_copied(request: &Users) -> Result<Auth, Rejected> {
+    let mut new = Auth::default();
+    new.is_enabled = request.is_enabled;
+    new.revision = request.revision;
+    for record in &request.roles {
+        let role = Role::decode(&record.name, record.encode_to_vec().into());
+        new.set_role(role.ok_or(Rejected::MirrorMismatch)?);
     }
+    for record in &request.users {
+        let user = User::decode(&record.name, record.encode_to_vec().into());
+        new.set_user(user.ok_or(Rejected::MirrorMismatch)?);
+    }
+    if request.revision == 0 || !new.faults().is_empty() {
+        return Err(Rejected::MirrorMismatch);
+    }
+    Ok(new)
+}
 
-    /// Replaces all users and roles by those of another cluster.
-    pub(crate) fn replace_auth(&mut self, request: &Users) -> Result<(), Rejected> {
-        let mut new = Auth::default();
-        new.is_enabled = request.is_enabled;
-        new.revision = request.revision;
-        for record in &request.roles {
-            let role = Role::decode(&record.name, record.encode_to_vec().into());
-            new.set_role(role.ok_or(Rejected::MirrorMismatch)?);
-        }
-        for record in &request.users {
-            let user = User::decode(&record.name, record.encode_to_vec().into());
-            new.set_user(user.ok_or(Rejected::MirrorMismatch)?);
-        }
-        if request.revision == 0 || !new.faults().is_empty() {
-            return Err(Rejected::MirrorMismatch);
-        }
-        if new == *self.state.auth {
-            return Ok(());
-        }
-        let before = std::mem::replace(&mut self.state.auth, Arc::new(new));
-        for old in before.users() {
-            let new = self.state.auth.user(old.name());
-            if new.is_none_or(|new| new.password_hash() != old.password_hash()) {
-                self.auth_changes.push(Change::Logout { user: Arc::clone(old.name()) });
-            }
-        }
-        match (before.is_enabled, request.is_enabled) {
-            (false, true) => self.auth_changes.push(Change::Enabled),
-            (true, false) => self.auth_changes.push(Change::Disabled),
-            _ => {}
-        }
-        self.write_auth(&before);
-        Ok(())
+/// Writes the records of all users and roles, and removes those that only `before` has.
+fn write_all(engine: &mut Engine, auth: &Auth, before: &Auth) {
+    for user in before.users().filter(|old| auth.user(old.name()).is_none()) {
+        engine.remove(&keys::user(user.name().as_bytes()));
     }
-
-    /// Writes the records of all users and roles, and removes those that only `before` has.
-    fn write_auth(&mut self, before: &Auth) {
-        let engine = &mut self.engine;
-        let auth = &self.state.auth;
-        for user in before.users().filter(|old| auth.user(old.name()).is_none()) {
-            engine.remove(&keys::user(user.name().as_bytes()));
-        }
-        for role in before.roles().filter(|old| auth.role(old.name()).is_none()) {
-            engine.remove(&keys::role(role.name().as_bytes()));
-        }
-        for user in auth.users() {
-            let key = keys::user(user.name().as_bytes());
-            engine.insert(&key, &user.to_record().encode_to_vec());
-        }
-        for role in auth.roles() {
-            let key = keys::role(role.name().as_bytes());
-            engine.insert(&key, &role.to_record().encode_to_vec());
-        }
-        engine.insert(keys::AUTH_KEY, &auth.numbers());
+    for role in before.roles().filter(|old| auth.role(old.name()).is_none()) {
+        engine.remove(&keys::role(role.name().as_bytes()));
     }
+    for user in auth.users() {
+        let key = keys::user(user.name().as_bytes());
+        engine.insert(&key, &user.to_record().encode_to_vec());
+    }
+    for role in auth.roles() {
+        let key = keys::role(role.name().as_bytes());
+        engine.insert(&key, &role.to_record().encode_to_vec());
+    }
+    engine.insert(keys::AUTH_KEY, &auth.numbers());
 }
 
 /// Applies auth requests both to the engine's records and to the users and roles in memory.
@@ -264,7 +263,9 @@ impl Editor<'_> {
         self.role(name)?;
         let users = self.auth.users().filter(|user| user.has_role(name));
         let records: Vec<authpb::User> = users.map(|user| without_role(user, name)).collect();
-        records.iter().for_each(|record| self.write_user(record));
+        for record in &records {
+            self.write_user(record);
+        }
         self.auth_mut().remove_role(name);
         self.engine.remove(&keys::role(name.as_bytes()));
         self.count_change();

@@ -26,6 +26,7 @@ mod ranges;
 pub(super) mod request;
 pub(super) mod state;
 
+pub(super) use change::{apply, replace};
 pub(super) use permit::permit;
 pub use request::{AuthRequest, Authenticate, Change, Response};
 pub use state::{Auth, Caller, ROOT, Role, User};

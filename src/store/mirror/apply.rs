@@ -6,95 +6,71 @@
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
-use bytes::Bytes;
 use prost::Message;
 use urd_base::error::Rejected;
 use urd_base::history::{History, Timeline};
 use urd_base::ids::{Index, LeaseId, Revision};
 use urd_base::limits::{LEASE_TTL_MAX, NUMBER_MAX};
-use urd_proto::etcdserverpb::CompactionRequest;
+use urd_engine::Engine;
 
+use super::staging::{drop_staged, take_changes};
 use super::{
-    Begin, Change, Changes, Clear, Compaction, End, Failover, Finish, Hold, Leases, Mirror,
-    MirrorRequest, Phase, Release, SetPhase, Snapshot, Source, Step, TakeOver, Unwritten, revision,
+    Begin, Change, Clear, Compaction, End, Failover, Finish, Hold, Leases, Mirror, MirrorRequest,
+    Phase, Release, SetPhase, Snapshot, Source, Step, TakeOver, Unwritten, revision,
 };
+use crate::auth;
 use crate::change_id::ChangeId;
-use crate::command::Command;
+use crate::compactions::Compactions;
 use crate::history::Identify;
 use crate::keys::{self, HOLD_KEY, MIRROR_KEY, SOURCE_KEY};
 use crate::lease::{self, Lease, LeaseChange};
 use crate::meta::Meta;
-use crate::mvcc::Writer;
-use crate::outcome::{Outcome, Response};
+use crate::mvcc::{Scratch, Writer};
 use crate::record::Record;
-use crate::store::Store;
+use crate::state::State;
 use crate::value::Form;
 use crate::work::{self, spend};
 
 /// Placeholder TTL of a lease that a copied key refers to. The lease must not expire before etcd has reported its real TTL.
 const TTL_UNKNOWN: i64 = LEASE_TTL_MAX;
 
-impl Store {
-    /// The record that keeps etcd's leases from expiring after a migration, as of the last applied entry. `None`: all may expire.
-    pub fn hold(&self) -> Option<Hold> {
-        self.state.hold
-    }
+/// Applies the steps of a migration. A step may change keys, leases, users, the compacted revision and the history.
+pub(crate) struct Migrator<'a> {
+    pub(crate) engine: &'a mut Engine,
+    pub(crate) state: &'a mut State,
+    pub(crate) compactions: &'a mut Compactions,
+    pub(crate) scratch: &'a mut Scratch,
+    pub(crate) lease_changes: &'a mut Vec<LeaseChange>,
+    pub(crate) auth_changes: &'a mut Vec<auth::Change>,
+    /// Raft index of the entry that is being applied.
+    pub(crate) index: Index,
+}
 
-    fn begin_hold(&mut self, index: Index, cluster_id: u64) {
-        let hold = Hold { cluster_id, index: index.0 };
-        self.engine.insert(HOLD_KEY, &hold.encode_to_vec());
-        self.state.hold = Some(hold);
-    }
-
-    fn release(&mut self, index: Index, request: &Release) -> Result<(), Rejected> {
-        let hold = self.state.hold.ok_or(Rejected::NotMigrating)?;
-        for id in request.leases.iter().copied().map(LeaseId) {
-            if let Some(lease) =
-                lease::find(&self.engine, id).filter(|lease| hold.covers(lease.granted))
-            {
-                lease::insert(&mut self.engine, id, &Lease { granted: index, ..lease });
-                self.lease_changes.push(LeaseChange::Released { id });
-            }
-        }
-        if request.ends_hold {
-            self.engine.remove(HOLD_KEY);
-            self.state.hold = None;
-            self.lease_changes.push(LeaseChange::HoldEnded);
-        }
-        Ok(())
-    }
-
-    /// Progress of the migration, as of the last applied entry. `None`: this cluster follows no other one.
-    pub fn mirror(&self) -> Option<&Mirror> {
-        self.state.mirror.as_deref()
-    }
-
+impl Migrator<'_> {
     /// Applies a migration step until `work` is spent. `unwritten` keeps the key changes that are left for the next call.
-    pub(crate) fn change_mirror(
+    pub(crate) fn apply(
         &mut self,
-        index: Index,
         request: &MirrorRequest,
         unwritten: &mut Unwritten,
         work: &mut usize,
-    ) -> Poll<Outcome> {
+    ) -> Poll<Result<(), Rejected>> {
         if unwritten.len() == 0 {
             spend(work, work::OPERATION);
-            self.take_step(index, request, unwritten)?;
+            self.take_step(request, unwritten)?;
         }
-        ready!(self.write_changes(index, unwritten, work));
-        Poll::Ready(Ok(Response::Mirror))
+        ready!(self.write_changes(unwritten, work));
+        Poll::Ready(Ok(()))
     }
 
     /// Applies a migration step, except for its key changes: it leaves those in `unwritten`, for the caller to write.
     fn take_step(
         &mut self,
-        index: Index,
         request: &MirrorRequest,
         unwritten: &mut Unwritten,
     ) -> Result<(), Rejected> {
         let step = request.step.as_ref().ok_or(Rejected::MirrorMismatch)?;
         if let Step::Release(request) = step {
-            return self.release(index, request);
+            return self.release(request);
         }
         let mut mirror = if let Step::Begin(request) = step {
             self.begin_mirror(*request)?
@@ -106,12 +82,14 @@ impl Store {
             Step::Begin(_) | Step::Release(_) => {}
             Step::Snapshot(request) => self.begin_snapshot(&mut mirror, *request)?,
             Step::Changes(request) => {
-                *unwritten = self.take_changes(&mut mirror, request)?.into_iter();
+                let changes =
+                    take_changes(self.engine, &mut self.state.meta, &mut mirror, request)?;
+                *unwritten = changes.into_iter();
             }
             Step::Copied(_) => self.end_copying(&mut mirror)?,
-            Step::Leases(request) => self.copy_leases(index, request)?,
+            Step::Leases(request) => copy_leases(self.engine, self.index, request)?,
             Step::Users(request) => {
-                self.replace_auth(request)?;
+                auth::replace(self.engine, &mut self.state.auth, self.auth_changes, request)?;
                 mirror.has_users |= request.is_marked;
             }
             Step::Compaction(request) => self.copy_compaction(&mirror, *request)?,
@@ -119,60 +97,74 @@ impl Store {
             Step::SetPhase(request) => set_phase(&mut mirror, *request)?,
             Step::Settled(_) if mirror.phase() == Phase::Switching => mirror.is_settled = true,
             Step::Settled(_) => return Err(Rejected::MirrorMismatch),
-            Step::Source(request) => self.record_source(request)?,
-            Step::TakeOver(request) => return self.take_over(index, &mut mirror, *request),
-            Step::Finish(request) => return self.finish_migration(index, &mirror, *request),
+            Step::Source(request) => record_source(self.engine, request)?,
+            Step::TakeOver(request) => return self.take_over(&mut mirror, *request),
+            Step::Finish(request) => return self.finish_migration(&mirror, *request),
             Step::Failover(request) => return self.fail_over(&mut mirror, *request),
         }
         self.write_mirror(mirror);
         Ok(())
     }
 
-    fn record_source(&mut self, request: &Source) -> Result<(), Rejected> {
-        let history = request.history().ok_or(Rejected::MirrorMismatch)?;
-        if history.timeline == Timeline::PENDING || request.index().0 > NUMBER_MAX {
-            return Err(Rejected::MirrorMismatch);
+    fn mirror(&self) -> Option<&Mirror> {
+        self.state.mirror.as_deref()
+    }
+
+    fn begin_hold(&mut self, cluster_id: u64) {
+        let hold = Hold { cluster_id, index: self.index.0 };
+        self.engine.insert(HOLD_KEY, &hold.encode_to_vec());
+        self.state.hold = Some(hold);
+    }
+
+    fn release(&mut self, request: &Release) -> Result<(), Rejected> {
+        let hold = self.state.hold.ok_or(Rejected::NotMigrating)?;
+        for id in request.leases.iter().copied().map(LeaseId) {
+            if let Some(lease) =
+                lease::find(self.engine, id).filter(|lease| hold.covers(lease.granted))
+            {
+                lease::insert(self.engine, id, &Lease { granted: self.index, ..lease });
+                self.lease_changes.push(LeaseChange::Released { id });
+            }
         }
-        self.engine.insert(SOURCE_KEY, &request.encode_to_vec());
+        if request.ends_hold {
+            self.engine.remove(HOLD_KEY);
+            self.state.hold = None;
+            self.lease_changes.push(LeaseChange::HoldEnded);
+        }
         Ok(())
     }
 
-    fn take_over(
-        &mut self,
-        index: Index,
-        mirror: &mut Mirror,
-        request: TakeOver,
-    ) -> Result<(), Rejected> {
+    fn take_over(&mut self, mirror: &mut Mirror, request: TakeOver) -> Result<(), Rejected> {
         let timeline = Timeline::unless_zero(request.timeline).ok_or(Rejected::MirrorMismatch)?;
         let next = self.history_after(timeline, Revision(mirror.revision));
         match request.end.ok_or(Rejected::MirrorMismatch)? {
-            End::Finish(request) => self.finish_migration(index, mirror, request)?,
+            End::Finish(request) => self.finish_migration(mirror, request)?,
             End::Failover(request) => self.fail_over(mirror, request)?,
         }
         if let Some(next) = next {
-            let request = Identify::history(self.members().history(), &next);
-            self.change_members(&Command::Identify(request))?;
+            let request = Identify::history(self.state.members.history(), &next);
+            request.apply(self.engine, self.state.members.recorded());
+            self.state.read_members(self.engine);
         }
         Ok(())
     }
 
     /// The history of `timeline`, which begins after the `copied` revision. `None` if neither cluster has a history yet.
     fn history_after(&self, timeline: Timeline, copied: Revision) -> Option<History> {
-        match Source::read(&self.engine) {
+        match Source::read(self.engine) {
             Some(source) => Some(source.history()?.branch(timeline, source.index(), copied)),
-            None => Some(self.members().history()?.branch(timeline, self.applied(), copied)),
+            None => Some(self.state.members.history()?.branch(
+                timeline,
+                self.state.meta.applied,
+                copied,
+            )),
         }
     }
 
-    fn finish_migration(
-        &mut self,
-        index: Index,
-        mirror: &Mirror,
-        request: Finish,
-    ) -> Result<(), Rejected> {
+    fn finish_migration(&mut self, mirror: &Mirror, request: Finish) -> Result<(), Rejected> {
         check_finish(mirror, request)?;
         if request.holds_leases {
-            self.begin_hold(index, mirror.cluster_id);
+            self.begin_hold(mirror.cluster_id);
         }
         self.remove_mirror();
         Ok(())
@@ -189,18 +181,15 @@ impl Store {
 
     fn fail_over(&mut self, mirror: &mut Mirror, request: Failover) -> Result<(), Rejected> {
         let is_complete = mirror.phase() != Phase::Copying && mirror.revision == request.revision;
+        if !is_complete {
+            return Err(Rejected::MirrorMismatch);
+        }
         let raised = revision(request.raised).filter(|raised| *raised > self.state.meta.revision);
-        self.state.meta.revision =
-            raised.filter(|_| is_complete).ok_or(Rejected::MirrorMismatch)?;
-        self.drop_staged(mirror);
+        let raised = raised.ok_or(Rejected::MirrorMismatch)?;
+        self.state.meta.revision = raised;
+        drop_staged(self.engine, mirror);
         self.remove_mirror();
-        self.compact_source(request.raised)
-    }
-
-    /// Whether a migration is copying its source's snapshot. Compaction waits meanwhile: on an incomplete copy it could remove a
-    /// tombstone while an older version of the key stays, and the deleted key would reappear.
-    pub(crate) fn is_copying(&self) -> bool {
-        self.mirror().is_some_and(|mirror| mirror.phase() == Phase::Copying)
+        self.compact_source(raised)
     }
 
     fn write_mirror(&mut self, mirror: Mirror) {
@@ -218,7 +207,7 @@ impl Store {
         }
         let first = self.engine.cursor_at(keys::LEASES_BEGIN).next();
         let has_leases = first.is_some_and(|(key, _)| keys::lease_key(key).is_some());
-        if self.revision() != Meta::default().revision
+        if self.state.meta.revision != Meta::default().revision
             || has_leases
             || self.state.auth.has_changed()
         {
@@ -245,82 +234,14 @@ impl Store {
             // The store was cleared to copy the source again. Advance to the revision and the compacted revision of the source's
             // snapshot, so that watchers that missed changes get a compaction error.
             self.state.meta.revision = self.state.meta.revision.max(Revision(revision));
-            self.compact_source(compacted)?;
+            self.compact_source(Revision(compacted))?;
         }
         Ok(())
     }
 
-    /// Validates key changes from a migration's source, records the progress, and returns the changes to write. Those of a
-    /// revision that spans several requests are kept back until its last request.
-    fn take_changes(
-        &mut self,
-        mirror: &mut Mirror,
-        request: &Changes,
-    ) -> Result<Vec<Change>, Rejected> {
-        if request.after != mirror.revision || !is_valid(request.after, &request.changes) {
-            return Err(Rejected::MirrorMismatch);
-        }
-        if request.part == 0 {
-            self.drop_staged(mirror);
-        }
-        if request.part != mirror.staged {
-            return Err(Rejected::MirrorMismatch);
-        }
-        if request.has_more {
-            let key = keys::mirror_part(mirror.staged);
-            self.engine.insert(&key, &request.encode_to_vec());
-            mirror.staged += 1;
-            return Ok(Vec::new());
-        }
-        let changes = match mirror.staged {
-            0 => request.changes.clone(),
-            _ => self.join_staged(mirror, request)?,
-        };
-        self.drop_staged(mirror);
-        if let Some(last) = changes.last() {
-            mirror.revision = last.revision;
-            self.state.meta.revision = self.state.meta.revision.max(Revision(last.revision));
-        }
-        mirror.source_revision = request.source_revision.max(mirror.revision);
-        Ok(changes)
-    }
-
-    /// Reassembles the copied changes of a revision that was split over several raft entries. `last` is the final part.
-    fn join_staged(&self, mirror: &Mirror, last: &Changes) -> Result<Vec<Change>, Rejected> {
-        let mut changes = Vec::new();
-        let mut pieces = Vec::new();
-        for part in 0..mirror.staged {
-            let record = self.engine.get(&keys::mirror_part(part)).map(Bytes::copy_from_slice);
-            let record = record.expect("invariant: each staged part has its record");
-            let part = Changes::decode(record).expect("invariant: it was written here");
-            changes.extend(part.changes);
-            pieces.extend_from_slice(&part.piece);
-        }
-        changes.extend_from_slice(&last.changes);
-        if !pieces.is_empty() {
-            let large = Changes::decode(Bytes::from(pieces)).ok().map(|large| large.changes);
-            let is_plain = |change: &Change| change.form == Form::Plain as u32;
-            let large = large.filter(|large| large.iter().all(is_plain));
-            changes.extend(large.ok_or(Rejected::MirrorMismatch)?);
-            changes.sort_by_key(|change| (change.revision, change.sub));
-        }
-        if is_valid(last.after, &changes) { Ok(changes) } else { Err(Rejected::MirrorMismatch) }
-    }
-
-    fn drop_staged(&mut self, mirror: &mut Mirror) {
-        for part in 0..std::mem::take(&mut mirror.staged) {
-            self.engine.remove(&keys::mirror_part(part));
-        }
-    }
-
-    fn write_changes(
-        &mut self,
-        index: Index,
-        changes: &mut Unwritten,
-        work: &mut usize,
-    ) -> Poll<()> {
+    fn write_changes(&mut self, changes: &mut Unwritten, work: &mut usize) -> Poll<()> {
         let mut has_compressed = false;
-        let mut writer = Writer::new(&mut self.engine, &mut self.scratch, self.state.meta.revision);
+        let mut writer = Writer::new(self.engine, self.scratch, self.state.meta.revision);
         while *work > 0
             && let Some(change) = changes.next()
         {
@@ -332,7 +253,7 @@ impl Store {
             }
             let id = LeaseId(change.lease);
             if id != Lease::NONE && lease::find(writer.engine(), id).is_none() {
-                let lease = Lease { ttl: TTL_UNKNOWN, remaining: 0, granted: index };
+                let lease = Lease { ttl: TTL_UNKNOWN, remaining: 0, granted: self.index };
                 lease::insert(writer.engine_mut(), id, &lease);
             }
             let Change { create_revision, version, lease, .. } = &change;
@@ -343,7 +264,7 @@ impl Store {
             writer.copy(at, &change.key, Some(&record));
         }
         if has_compressed {
-            self.mark_compressed();
+            self.state.mark_compressed(self.engine);
         }
         if changes.len() == 0 { Poll::Ready(()) } else { Poll::Pending }
     }
@@ -358,12 +279,12 @@ impl Store {
         mirror.revision = mirror.snapshot_revision;
         self.state.meta.revision = self.state.meta.revision.max(Revision(mirror.revision));
         mirror.set_phase(Phase::Following);
-        self.compact_source(mirror.snapshot_compacted)
+        self.compact_source(Revision(mirror.snapshot_compacted))
     }
 
     /// Compacts to `revision`, at which the migration's source was compacted: the history copied from before it is incomplete.
-    fn compact_source(&mut self, revision: i64) -> Result<(), Rejected> {
-        self.started_compaction = self.started_compaction.max(Revision(revision));
+    fn compact_source(&mut self, revision: Revision) -> Result<(), Rejected> {
+        self.compactions.record_removal(revision);
         self.compact_to(revision)
     }
 
@@ -371,34 +292,12 @@ impl Store {
         if mirror.phase() == Phase::Copying || request.revision > mirror.revision {
             return Err(Rejected::MirrorMismatch);
         }
-        self.compact_to(request.revision)
+        self.compact_to(Revision(request.revision))
     }
 
-    fn compact_to(&mut self, revision: i64) -> Result<(), Rejected> {
-        if Revision(revision) > self.state.meta.compacted {
-            self.compact(&CompactionRequest { revision, physical: false })?;
-        }
-        Ok(())
-    }
-
-    fn copy_leases(&mut self, index: Index, request: &Leases) -> Result<(), Rejected> {
-        let is_valid = |lease: &super::Lease| {
-            lease.id != Lease::NONE.0
-                && (1..=LEASE_TTL_MAX).contains(&lease.ttl)
-                && (0..=lease.ttl).contains(&lease.remaining)
-        };
-        if !request.set.iter().all(is_valid) {
-            return Err(Rejected::MirrorMismatch);
-        }
-        for &super::Lease { id, ttl, remaining } in &request.set {
-            let id = LeaseId(id);
-            let granted = lease::find(&self.engine, id).map_or(index, |lease| lease.granted);
-            lease::insert(&mut self.engine, id, &Lease { ttl, remaining, granted });
-        }
-        for id in request.gone.iter().copied().map(LeaseId) {
-            if lease::attached(&self.engine, id, &[]).next().is_none() {
-                lease::remove(&mut self.engine, id);
-            }
+    fn compact_to(&mut self, revision: Revision) -> Result<(), Rejected> {
+        if revision > self.state.meta.compacted {
+            self.compactions.compact(&mut self.state.meta, revision)?;
         }
         Ok(())
     }
@@ -412,7 +311,7 @@ impl Store {
         if !request.is_last && revision(request.up_to).is_none() {
             return Err(Rejected::MirrorMismatch);
         }
-        self.drop_staged(mirror);
+        drop_staged(self.engine, mirror);
         self.remove_changes();
         if request.is_last {
             self.engine.remove_range(keys::LEASES_BEGIN, keys::ATTACHED_BEGIN);
@@ -429,20 +328,6 @@ impl Store {
     }
 }
 
-/// Whether copied key changes are in order and later than revision `after`, and have valid keys, revisions and versions.
-fn is_valid(after: i64, changes: &[Change]) -> bool {
-    let Some(after) = revision(after) else { return false };
-    let mut last = ChangeId { main: after, sub: u32::MAX };
-    changes.iter().all(|change| {
-        let at = ChangeId { main: Revision(change.revision), sub: change.sub };
-        let is_next = at > std::mem::replace(&mut last, at);
-        let is_put = (1..=change.revision).contains(&change.create_revision) && change.version >= 1;
-        let is_in_range =
-            revision(change.revision).is_some() && change.version as u64 <= NUMBER_MAX;
-        is_next && is_in_range && !change.key.is_empty() && (is_put || change.version == 0)
-    })
-}
-
 fn set_phase(mirror: &mut Mirror, request: SetPhase) -> Result<(), Rejected> {
     let is_allowed = match (mirror.phase(), request.phase()) {
         (_, Phase::Aborted) => true,
@@ -454,11 +339,44 @@ fn set_phase(mirror: &mut Mirror, request: SetPhase) -> Result<(), Rejected> {
     }
     mirror.phase = request.phase;
     mirror.is_settled = false;
-    mirror.switches += u32::from(mirror.phase() == Phase::Switching);
+    if mirror.phase() == Phase::Switching {
+        mirror.switches += 1;
+    }
     Ok(())
 }
 
 fn check_finish(mirror: &Mirror, request: Finish) -> Result<(), Rejected> {
     let is_complete = mirror.is_settled && mirror.revision == request.revision;
     if is_complete { Ok(()) } else { Err(Rejected::MirrorMismatch) }
+}
+
+fn record_source(engine: &mut Engine, request: &Source) -> Result<(), Rejected> {
+    let history = request.history().ok_or(Rejected::MirrorMismatch)?;
+    if history.timeline == Timeline::PENDING || request.index().0 > NUMBER_MAX {
+        return Err(Rejected::MirrorMismatch);
+    }
+    engine.insert(SOURCE_KEY, &request.encode_to_vec());
+    Ok(())
+}
+
+fn copy_leases(engine: &mut Engine, index: Index, request: &Leases) -> Result<(), Rejected> {
+    let is_valid = |lease: &super::Lease| {
+        lease.id != Lease::NONE.0
+            && (1..=LEASE_TTL_MAX).contains(&lease.ttl)
+            && (0..=lease.ttl).contains(&lease.remaining)
+    };
+    if !request.set.iter().all(is_valid) {
+        return Err(Rejected::MirrorMismatch);
+    }
+    for &super::Lease { id, ttl, remaining } in &request.set {
+        let id = LeaseId(id);
+        let granted = lease::find(engine, id).map_or(index, |lease| lease.granted);
+        lease::insert(engine, id, &Lease { ttl, remaining, granted });
+    }
+    for id in request.gone.iter().copied().map(LeaseId) {
+        if lease::attached(engine, id, &[]).next().is_none() {
+            lease::remove(engine, id);
+        }
+    }
+    Ok(())
 }

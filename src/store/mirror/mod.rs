@@ -24,11 +24,13 @@
 mod apply;
 mod hold;
 mod source;
+mod staging;
 
 use prost::Message;
 use urd_engine::Reader;
 use urd_proto::authpb;
 
+pub(crate) use self::apply::Migrator;
 pub use self::hold::{Hold, Release};
 pub use self::source::Source;
 use urd_base::ids::Revision;

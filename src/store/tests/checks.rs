@@ -4,10 +4,12 @@ use urd_base::ids::{LeaseId, Revision};
 use urd_engine::Engine;
 
 use crate::change_id::ChangeId;
+use crate::compactions::Compactions;
 use crate::meta::Meta;
 use crate::mvcc::append;
 use crate::record::Record;
-use crate::view::{Parts, State, View};
+use crate::state::State;
+use crate::view::{Parts, View};
 use crate::{Fault, Store, Value, check, keys};
 
 /// A store with one key: created in revision 2, changed in 3, deleted in 4 and created again in 5.
@@ -47,8 +49,7 @@ impl Bench {
         View::new(Parts {
             snapshot: self.engine.publish(),
             state: State { meta: self.meta, ..State::default() },
-            started_compaction: self.meta.finished_compaction,
-            compaction: None,
+            compactions: Compactions { started: self.meta.finished_compaction, last: None },
         })
     }
 

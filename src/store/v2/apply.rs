@@ -40,7 +40,8 @@ pub(crate) struct Progress {
 impl Progress {
     pub(crate) fn apply(
         &mut self,
-        (engine, numbers): (&mut Engine, &mut Numbers),
+        engine: &mut Engine,
+        numbers: &mut Numbers,
         request: &V2Request,
         work: &mut usize,
     ) -> Poll<Box<Outcome>> {
@@ -64,7 +65,8 @@ impl Progress {
     /// Removes expired v2 nodes, and pauses when `work` is spent. Returns the number of `expire` events that it has added.
     pub(crate) fn expire(
         &mut self,
-        (engine, numbers): (&mut Engine, &mut Numbers),
+        engine: &mut Engine,
+        numbers: &mut Numbers,
         request: &Expiry,
         work: &mut usize,
     ) -> Poll<u64> {

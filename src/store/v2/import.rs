@@ -2,7 +2,9 @@
 //!
 //! These changes are in no entry. A member that imports data makes a checkpoint before it applies an entry.
 
+use bytes::Bytes;
 use urd_base::limits::{RECEIVED_NUMBER_MAX, V2_HISTORY_EVENTS_DEFAULT};
+use urd_engine::Engine;
 
 use super::apply::{AUTH_ENABLED, AUTH_IS_ENABLED, Progress};
 use super::event::{Action, Event, Node, Outcome};
@@ -12,26 +14,31 @@ use super::meta::{Counts, Numbers};
 use super::path::Path;
 use super::record::Record;
 use super::request::{Expiry, V2Request};
-use crate::store::Store;
 use crate::view::View;
 use crate::work::at_once;
 
-impl Store {
+/// Changes v2's nodes and events outside of raft entries.
+pub struct V2Importer<'a> {
+    pub(crate) engine: &'a mut Engine,
+    pub(crate) numbers: &'a mut Numbers,
+}
+
+impl V2Importer<'_> {
     /// Begins an import: removes all v2 nodes and events, so that the next event gets `index + 1`. False if `index` is too large.
-    pub fn begin_v2(&mut self, index: u64, counts: Counts) -> bool {
+    pub fn begin(&mut self, index: u64, counts: Counts) -> bool {
         if index > RECEIVED_NUMBER_MAX {
             return false;
         }
         self.engine.remove_range(keys::EXPIRING, crate::keys::V2_NUMBERS_KEY);
-        self.state.v2 = Numbers { index, first: index + 1, counts, ..Numbers::default() };
+        *self.numbers = Numbers { index, first: index + 1, counts, ..Numbers::default() };
         true
     }
 
     /// Appends an imported event to v2's history, with the next v2 index. `event` is `None` for a change that clients cannot see.
     /// With `refresh`, watchers are not notified.
-    pub fn add_v2_event(&mut self, event: Option<Event>, refresh: bool) {
-        let index = self.state.v2.index + 1;
-        self.state.v2.index = index;
+    pub fn add_event(&mut self, event: Option<Event>, refresh: bool) {
+        let index = self.numbers.index + 1;
+        self.numbers.index = index;
         let nothing = || {
             let key = "/".to_owned();
             let dir = true;
@@ -41,42 +48,38 @@ impl Store {
         };
         let refresh = refresh || event.is_none();
         let event = Event { index, ..event.unwrap_or_else(nothing) };
-        let engine = &mut self.engine;
-        let v2 = &mut self.state.v2;
-        history::add(engine, v2, &event, refresh, V2_HISTORY_EVENTS_DEFAULT);
+        history::add(self.engine, self.numbers, &event, refresh, V2_HISTORY_EVENTS_DEFAULT);
     }
 
     /// Applies a v2 request from an etcd log that is being imported, regardless of v3's alarms.
-    pub fn change_v2(&mut self, request: &V2Request) -> Outcome {
-        let data = (&mut self.engine, &mut self.state.v2);
-        *at_once(|work| Progress::default().apply(data, request, work))
+    pub fn apply(&mut self, request: &V2Request) -> Outcome {
+        *at_once(|work| Progress::default().apply(self.engine, self.numbers, request, work))
     }
 
     /// Applies an expiry of v2 nodes from an etcd log that is being imported.
-    pub fn expire_v2(&mut self, request: &Expiry) {
-        let data = (&mut self.engine, &mut self.state.v2);
-        at_once(|work| Progress::default().expire(data, request, work));
+    pub fn expire(&mut self, request: &Expiry) {
+        at_once(|work| Progress::default().expire(self.engine, self.numbers, request, work));
     }
 
     /// Adds an imported v2 node. Its directory may be added later. `node.key` is the whole path, for users and roles with the
     /// prefix of [`Path::auth`]. Returns false if the node is invalid or exists already.
-    pub fn put_v2_node(&mut self, node: &Node) -> bool {
+    pub fn put_node(&mut self, node: &Node) -> bool {
         let path = Path::of_text(&node.key);
         let modified = node.modified_index;
         let created = node.created_index;
         let is_sound = path.as_str() == node.key && !path.is_root() && !path.is_too_long();
-        if !is_sound || created > modified || modified > self.state.v2.index {
+        if !is_sound || created > modified || modified > self.numbers.index {
             return false;
         }
-        let value = node.value.clone().filter(|_| !node.dir).unwrap_or_default();
+        let value = if node.dir { Bytes::new() } else { node.value.clone().unwrap_or_default() };
         if path == Path::auth(AUTH_ENABLED) {
-            self.state.v2.auth_enabled = value == AUTH_IS_ENABLED;
+            self.numbers.auth_enabled = value == AUTH_IS_ENABLED;
         }
         let Node { dir, expiration, .. } = *node;
         let record = Record { dir, modified, created, expiration, value };
         let is_new = self.engine.get(&keys::node(path.as_str())).is_none();
         if is_new {
-            record.insert(&mut self.engine, path.as_str());
+            record.insert(self.engine, path.as_str());
         }
         is_new
     }
@@ -95,7 +98,7 @@ impl View {
     }
 
     /// Calls `show` for all v2 nodes, hidden ones too: clients' keys first, then users and roles, each directory before its
-    /// contents. Each node's key is its whole path, as in [`Store::put_v2_node`].
+    /// contents. Each node's key is its whole path, as in [`V2Importer::put_node`].
     pub fn v2_for_each_node(&self, mut show: impl FnMut(Node)) {
         for (key, value) in self.snapshot().cursor_at(&keys::node("/")) {
             let Some(path) = keys::path(key) else { return };

@@ -35,6 +35,7 @@ pub use error::{Error, ErrorCode};
 pub use event::{Action as EventAction, Event, Node, Outcome};
 pub use get::Listing;
 pub use history::{EventSearch, FoundEvent, Interest};
+pub use import::V2Importer;
 pub use meta::{Counts, Ends};
 pub use path::Path;
 pub use request::{Action, Expiry, V2Request};

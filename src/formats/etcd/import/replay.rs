@@ -103,7 +103,7 @@ impl<'a> Replay<'a> {
         let removed = removed.iter().filter(|id| !members.contains_key(id));
         let removed: Vec<_> = removed.map(|id| MemberId(*id)).collect();
         let members: Vec<_> = members.values().map(record).collect();
-        import.store.continue_cluster(&members, &removed, (Index(index), Term(term)));
+        import.store.continue_cluster(&members, &removed, Index(index), Term(term));
 
         let tail = tail.iter().map(|entry| {
             let batch = import.decode(entry)?.into_batch(entry.index - 1);
@@ -163,7 +163,7 @@ impl<'a> Replay<'a> {
         let mut import = Import { store, decoder, entries: 0 };
         match snapshot {
             Some(snapshot) => import.v2(&snapshot.data).map_err(Error::V2)?,
-            None if has_v2 => drop(import.store.begin_v2(0, Counts::default())),
+            None if has_v2 => drop(import.store.v2_importer().begin(0, Counts::default())),
             None => {}
         }
         for member in known_members {
@@ -185,12 +185,12 @@ impl Import<'_> {
         let Contents { index, events, counts, root } = Contents::read(json)?;
         if self.decoder.has_v2 {
             let before = index.saturating_sub(events.len() as u64);
-            if !self.store.begin_v2(before, counts) {
+            if !self.store.v2_importer().begin(before, counts) {
                 return Err(Malformed::new(format!("its index is {index}")));
             }
             for event in events {
                 let (event, refresh) = event.map_or((None, false), |(event, it)| (Some(event), it));
-                self.store.add_v2_event(event, refresh);
+                self.store.v2_importer().add_event(event, refresh);
             }
         }
         root.read("/", &mut |node| self.node(node))
@@ -201,7 +201,7 @@ impl Import<'_> {
             Some(Space::Store(path)) if path.is_root() || !self.decoder.has_v2 => Ok(()),
             Some(Space::Store(path)) => {
                 let key = path.as_str().to_owned();
-                if self.store.put_v2_node(&Node { key, ..node }) {
+                if self.store.v2_importer().put_node(&Node { key, ..node }) {
                     return Ok(());
                 }
                 Err(Malformed::new(format!(
@@ -224,8 +224,8 @@ impl Import<'_> {
     fn apply(&mut self, entry: &Entry) -> Result<(), Error> {
         let effect = self.decode(entry)?;
         match &effect.command {
-            Some(Command::V2(request)) => drop(self.store.change_v2(request)),
-            Some(Command::V2Expiry(expiry)) => self.store.expire_v2(expiry),
+            Some(Command::V2(request)) => drop(self.store.v2_importer().apply(request)),
+            Some(Command::V2Expiry(expiry)) => self.store.v2_importer().expire(expiry),
             None
             | Some(
                 Command::MemberAdd(_)
@@ -233,7 +233,11 @@ impl Import<'_> {
                 | Command::MemberPromote(_)
                 | Command::MemberUpdate(_)
                 | Command::MemberPublish(_),
-            ) => (0..effect.v2_changes).for_each(|_| self.store.add_v2_event(None, false)),
+            ) => {
+                for _ in 0..effect.v2_changes {
+                    self.store.v2_importer().add_event(None, false);
+                }
+            }
             Some(_) => {
                 let applied = self.store.applied();
                 let batch = Batch::decode(effect.into_batch(applied.0)).map_err(|error| {

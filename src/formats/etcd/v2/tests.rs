@@ -27,17 +27,20 @@ const EXPIRATION: i64 = 2_000_000_000_500_000_000;
 fn load(json: &[u8]) -> (Store, Vec<Node>) {
     let mut store = Store::new();
     let Contents { index, events, counts, root } = Contents::read(json).unwrap();
-    assert!(store.begin_v2(index - events.len() as u64, counts));
+    assert!(store.v2_importer().begin(index - events.len() as u64, counts));
     for event in events {
         let (event, refresh) = event.map_or((None, false), |(event, it)| (Some(event), it));
-        store.add_v2_event(event, refresh);
+        store.v2_importer().add_event(event, refresh);
     }
     let mut cluster = Vec::new();
     root.read("/", &mut |node| {
         match Space::of(&node.key) {
             Some(Space::Store(path)) if path.is_root() => {}
             Some(Space::Store(path)) => {
-                assert!(store.put_v2_node(&Node { key: path.to_string(), ..node }), "{path}");
+                assert!(
+                    store.v2_importer().put_node(&Node { key: path.to_string(), ..node }),
+                    "{path}"
+                );
             }
             _ => cluster.push(node),
         }
@@ -126,10 +129,13 @@ fn invalid_stores_are_refused() {
     let node =
         |key: &str, modified_index| Node { key: key.into(), modified_index, ..Node::default() };
     for (key, index) in [("/", 1), ("", 1), ("a", 1), ("/a/", 1), ("/a", 4), ("2/", 1)] {
-        assert!(!store.put_v2_node(&node(key, index)), "{key}");
+        assert!(!store.v2_importer().put_node(&node(key, index)), "{key}");
     }
-    assert!(store.put_v2_node(&node("/a", 3)) && !store.put_v2_node(&node("/a", 3)));
-    assert!(!Store::new().begin_v2(u64::MAX, Counts::default()));
+    assert!(
+        store.v2_importer().put_node(&node("/a", 3))
+            && !store.v2_importer().put_node(&node("/a", 3))
+    );
+    assert!(!Store::new().v2_importer().begin(u64::MAX, Counts::default()));
 }
 
 #[test]

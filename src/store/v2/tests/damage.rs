@@ -6,9 +6,11 @@ use urd_engine::Engine;
 use super::super::{history, keys, record::Record};
 use super::{Feed, SECOND, START, request, set};
 use crate::command::{Batch, BatchBuilder, DecodeError};
+use crate::compactions::Compactions;
 use crate::keys::V2_NUMBERS_KEY;
+use crate::state::State;
 use crate::v2::{Action, Numbers, V2Request};
-use crate::view::{Parts, State};
+use crate::view::Parts;
 use crate::{View, check};
 
 #[test]
@@ -71,8 +73,7 @@ impl Bench {
         check(&View::new(Parts {
             snapshot: engine.publish(),
             state: State { meta: *self.view.meta(), v2: *self.view.v2(), ..State::default() },
-            started_compaction: self.view.started_compaction(),
-            compaction: None,
+            compactions: Compactions { started: self.view.started_compaction(), last: None },
         }))
         .len()
     }

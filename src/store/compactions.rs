@@ -1,0 +1,42 @@
+//! Accepts compactions. The engine removes the compacted changes later, in background jobs.
+
+use urd_base::error::Rejected;
+use urd_base::ids::Revision;
+
+use super::meta::Meta;
+
+/// What this member knows of its compactions besides [`Meta`]. None of it is stored.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Compactions {
+    /// The revision up to which a compaction has begun to remove old versions of keys, so that they may be missing.
+    pub(super) started: Revision,
+    /// `None` if there was no compaction since the store was opened.
+    pub(super) last: Option<Compaction>,
+}
+
+/// The compacted revision before and after a compaction.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Compaction {
+    pub(super) from: Revision,
+    pub(super) to: Revision,
+}
+
+impl Compactions {
+    /// Makes the revisions before `revision` unreadable.
+    pub(super) fn compact(&mut self, meta: &mut Meta, revision: Revision) -> Result<(), Rejected> {
+        if revision <= meta.compacted {
+            return Err(Rejected::Compacted);
+        }
+        if revision > meta.revision {
+            return Err(Rejected::FutureRevision);
+        }
+        self.last = Some(Compaction { from: meta.compacted, to: revision });
+        meta.compacted = revision;
+        Ok(())
+    }
+
+    /// Records that superseded changes up to `revision` may be missing.
+    pub(super) fn record_removal(&mut self, revision: Revision) {
+        self.started = self.started.max(revision);
+    }
+}

@@ -1,0 +1,67 @@
+//! The part of the store's data that is kept decoded in memory.
+
+use std::sync::Arc;
+
+use urd_engine::{Engine, Reader};
+
+use super::alarm::Raised;
+use super::auth::{self, Auth};
+use super::count::RecentCounts;
+use super::fault::Fault;
+use super::keys::COMPRESSED_KEY;
+use super::members::{self, Members};
+use super::meta::Meta;
+use super::mirror::{self, Hold, Mirror, Phase};
+use super::v2::Numbers;
+
+/// The store's state that is kept decoded in memory: log position, revisions, members, users, alarms and migration.
+#[derive(Clone, Debug, Default)]
+pub(super) struct State {
+    pub(super) meta: Meta,
+    pub(super) members: Arc<Members>,
+    pub(super) auth: Arc<Auth>,
+    pub(super) alarms: Raised,
+    pub(super) v2: Numbers,
+    pub(super) mirror: Option<Arc<Mirror>>,
+    pub(super) hold: Option<Hold>,
+    /// Whether the store may contain [compressed values](super::compressed).
+    pub(super) has_compressed: bool,
+    pub(super) recent_counts: Arc<RecentCounts>,
+}
+
+impl State {
+    /// Decodes the tables. Fails if they are damaged, or were written by a newer version.
+    pub(super) fn open(reader: &Reader, meta: Meta) -> Result<Self, Fault> {
+        Ok(Self {
+            meta,
+            members: Arc::new(members::open(reader)?),
+            auth: Arc::new(auth::open(reader)?),
+            alarms: Raised::read(reader),
+            v2: Numbers::open(reader)?,
+            mirror: mirror::open(reader)?.map(Arc::new),
+            hold: Hold::open(reader)?,
+            has_compressed: reader.get(COMPRESSED_KEY).is_some(),
+            recent_counts: Arc::default(),
+        })
+    }
+
+    /// Decodes the members again, after their records have changed.
+    pub(super) fn read_members(&mut self, reader: &Reader) {
+        let members = Members::read(reader).expect("invariant: they were written here");
+        self.members = Arc::new(members);
+    }
+
+    /// Records that the store may have compressed values.
+    pub(super) fn mark_compressed(&mut self, engine: &mut Engine) {
+        if !self.has_compressed {
+            self.has_compressed = true;
+            engine.insert(COMPRESSED_KEY, &[]);
+        }
+    }
+
+    /// Whether a migration is copying its source's snapshot. Compaction waits meanwhile: on an incomplete copy it could remove a
+    /// tombstone while an older version of the key stays, and the deleted key would reappear.
+    pub(super) fn is_copying(&self) -> bool {
+        self.mirror.as_ref().is_some_and(|mirror| mirror.phase() == Phase::Copying)
+    }
+}
