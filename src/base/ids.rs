@@ -11,7 +11,7 @@ macro_rules! number {
         pub struct $name(pub $inner);
 
         impl $name {
-            /// The next higher index, term, revision or page id.
+            /// The next higher index, term or revision.
             #[must_use]
             pub const fn next(self) -> Self {
                 Self(self.0 + 1)
@@ -38,10 +38,6 @@ number! {
     /// The main number of a revision. Each applied request that changes a key increments it. As in etcd, an empty store has
     /// revision 1, so its first put gets 2.
     Revision(i64)
-}
-number! {
-    /// The position of a page in the tree (`urd_store::tree`) of an earlier release. 0 means "no page".
-    PageId(u64)
 }
 
 macro_rules! id {

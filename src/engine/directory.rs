@@ -68,28 +68,14 @@ pub(crate) fn file_number(name: &str) -> Option<u64> {
     parse(name).map(|(_, number)| number)
 }
 
-/// Whether the checkpoint file has the B+tree format of earlier releases, which [`open`](crate::open()) does not read.
-pub async fn is_tree<D: ReadDisk>(disk: &D) -> Result<bool, Failure> {
-    let io = Failure::of(disk, "read", CHECKPOINT_FILE);
-    let listed = disk.list().await.map_err(&io)?;
-    let Some(file) = listed.iter().find(|file| file.name == CHECKPOINT_FILE && file.bytes > 0)
-    else {
-        return Ok(false);
-    };
-    let beginning =
-        disk.map(CHECKPOINT_FILE, 0..file.bytes.min(2 * PAGE_BYTES as u64)).map_err(&io)?;
-    // A checkpoint in the old B+tree format begins with two meta pages. Check both, since one may be empty or torn.
-    let pages: Vec<&[u8]> = beginning.as_ref().chunks(PAGE_BYTES).collect();
-    let is_old = |page: &&[u8]| manifest::format(page).is_some_and(|format| format < FORMAT);
-    let has_files = listed.iter().any(|file| file_number(&file.name).is_some());
-    // A file that ends with the engine's trailer is a manifest, even if damage makes its format number look like an old B+tree's.
-    // Mistaking it for a B+tree would delete the data files that it lists.
-    let last = disk.map(CHECKPOINT_FILE, file.bytes.saturating_sub(64)..file.bytes).map_err(&io)?;
-    if has_files && crate::blob::body_bytes(last.as_ref()).is_some() {
-        return Ok(false);
-    }
-    let is_later = pages.first().and_then(|page| manifest::format(page)) >= Some(FORMAT);
-    Ok(pages.iter().any(is_old) || !is_later && !has_files)
+/// Whether `name` is the name of a data file: one with history, keys or tables.
+pub fn is_data_file(name: &str) -> bool {
+    file_number(name).is_some()
+}
+
+/// Whether a file that ends with the bytes `last` has the trailer of the engine's files.
+pub fn has_trailer(last: &[u8]) -> bool {
+    crate::blob::body_bytes(last).is_some()
 }
 
 /// The manifest's file, its decoded contents, and the result of opening each file that it lists.

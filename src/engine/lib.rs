@@ -58,7 +58,9 @@ mod transfer;
 pub use blob::allow_rechecks;
 pub use change::ChangeId;
 pub use damage::{Damage, Observer, observe};
-pub use directory::{CHECKPOINT_FILE, Failure, is_tree, remove, remove_files, replace};
+pub use directory::{
+    CHECKPOINT_FILE, Failure, has_trailer, is_data_file, remove, remove_files, replace,
+};
 pub use engine::{Engine, InsertionPoint};
 pub use history::{Change, Changes, Replaced};
 pub use index::{Count, Cursor, Direction, Found, Keys};

@@ -84,7 +84,7 @@ impl<D: Disk> Upkeep<D> {
                 Kind::Checkpoint => {
                     self.wants_checkpoint = false;
                     self.checkpoints.begin(now);
-                    let prepared = world.prepare_checkpoint(driver.published().tree_format());
+                    let prepared = world.prepare_checkpoint(driver.published());
                     world.spawn(async move {
                         prepared.await;
                         let done = Box::new(job.run(&disk).await);

@@ -15,7 +15,6 @@ use urd_engine::{Engine, Incoming};
 use urd_store::auth;
 use urd_store::command::BatchBuilder;
 use urd_store::members::Members;
-use urd_store::tree::Format;
 use urd_store::{Outcome, View};
 use urd_wal::disk::Disk;
 use urd_wal::{Completed, Prepared, WriteError};
@@ -232,8 +231,8 @@ pub trait World: 'static {
 
     /// Starts a WAL write. [`Event::Written`] follows.
     fn write(&self, write: Write);
-    /// Prepares the data directory for a checkpoint in `format`. The future must complete before the checkpoint is written.
-    fn prepare_checkpoint(&self, format: Format) -> impl Future<Output = ()> + 'static;
+    /// Prepares the data directory for a checkpoint of `view`. The future must complete before the checkpoint is written.
+    fn prepare_checkpoint(&self, view: &View) -> impl Future<Output = ()> + 'static;
 
     /// Whether the pages of `view` do not fit into memory, so that the member must prefetch them before it applies entries.
     fn is_under_memory_pressure(&self, view: &View) -> bool;

@@ -8,7 +8,7 @@
 //!   data that it keeps decoded.
 //! - `application`: applies an entry, in slices of `work` if it is long. `apply`: applies one of its requests. `estimate`: how
 //!   long it may be. `outcome`: its results.
-//! - `keys`, `record`, `meta`: the records in the engine. `check`: checks them. `trees`: converts those of earlier releases.
+//! - `keys`, `record`, `meta`: the records in the engine. `check`: checks them.
 //! - `value`, `compressed`, `compression`, `dictionary`: long values are stored compressed.
 //! - `mvcc`: puts and deletions. `txn`, `compare`: transactions. [`lease`], `lease_requests`: leases. [`members`],
 //!   `membership`: the members and their changes. `compactions`: the compacted revision.
@@ -17,8 +17,8 @@
 //!   members.
 //! - `changes`, `tables`, `versions`: the whole data, for tools and for files in etcd's format. [`load`]: builds a store from
 //!   another program's data.
-//! - [`storage`]: opens the store's directory, receives snapshots into it, and converts it. [`tree`]: the B+tree in which earlier
-//!   releases kept all data.
+//! - [`storage`]: opens the store's directory, receives snapshots into it, and converts it. `tree`: the B+tree in which earlier
+//!   releases kept all data. Only `storage` uses it.
 //! - `prefetch`: reads pages before the log shard needs them. `look_ups`: finds the keys of an entry's puts together.
 //! - [`auth`]: users and roles. [`v2`]: the keyspace of etcd's v2 API. [`mirror`]: a migration from another cluster.
 //!
@@ -46,7 +46,6 @@ pub mod load;
 pub mod members;
 pub mod mirror;
 pub mod storage;
-pub mod tree;
 pub mod v2;
 pub mod validate;
 pub mod watch;
@@ -85,7 +84,7 @@ mod sorted;
 mod state;
 mod store;
 mod tables;
-mod trees;
+mod tree;
 mod txn;
 mod value;
 mod versions;
@@ -102,6 +101,7 @@ pub use draft::Draft;
 pub use fault::Fault;
 pub use hash::{HashKv, HashScan, TreeHash};
 pub use large::{LargeRead, Message};
+pub use meta::Stamp;
 pub use outcome::{Outcome, Response};
 pub use prefetch::{LookUp, prefetch};
 pub use range_scan::{Begun, RangeScan, RangeTail, Step};

@@ -207,7 +207,7 @@ impl Loader {
         let previous = previous.and_then(|entry| Live::of_entry(engine, entry));
         let former_lease = previous.map_or(0, |it| it.record.lease);
         let lease = put.map_or(0, |it| it.lease);
-        append(engine, (place, at), change.key, put.as_ref(), head);
+        append(engine, place, at, change.key, put.as_ref(), head);
         if former_lease != lease && former_lease != 0 {
             keys::attached(attached, LeaseId(former_lease), change.key);
             engine.remove(attached);

@@ -16,6 +16,13 @@ use urd_base::limits::NUMBER_MAX;
 
 const META_BYTES: usize = 5 * 8;
 
+/// Index and term of the last raft entry that a view or a checkpoint contains.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Stamp {
+    pub index: Index,
+    pub term: Term,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meta {
     pub(super) applied: Index,

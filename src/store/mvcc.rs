@@ -133,7 +133,7 @@ impl<'a> Writer<'a> {
         key: &[u8],
         record: Option<&Record<'_>>,
     ) {
-        append(self.engine, (place, at), key, record, &mut self.scratch.head);
+        append(self.engine, place, at, key, record, &mut self.scratch.head);
         let lease = record.map_or(0, |record| record.lease);
         if lease != lease_before {
             self.set_attached(LeaseId(lease_before), key, false);
@@ -212,7 +212,8 @@ impl<'a> Writer<'a> {
 #[inline]
 pub(super) fn append(
     engine: &mut Engine,
-    (place, at): (InsertionPoint, ChangeId),
+    place: InsertionPoint,
+    at: ChangeId,
     key: &[u8],
     record: Option<&Record<'_>>,
     head: &mut Vec<u8>,

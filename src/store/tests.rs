@@ -34,6 +34,9 @@ use super::command::{Batch, BatchBuilder, ClusterVersion, Command};
 use super::{Outcome, Response, Store, View, check};
 use crate::{membership, storage};
 
+/// Small enough that converting the data of an earlier release takes several steps.
+const STEP_BYTES: u64 = 2000;
+
 /// A store to which commands are applied one after the other, as from a raft log.
 #[derive(Default)]
 struct Feed {
@@ -116,12 +119,13 @@ impl Feed {
 }
 
 fn open(disk: &MemoryDisk) -> Store {
-    Store::open(block_on(storage::open(disk, u64::MAX)).expect("sound files")).expect("a store")
+    Store::open(block_on(storage::open_in_steps(disk, u64::MAX, STEP_BYTES)).expect("sound files"))
+        .expect("a store")
 }
 
 /// Sends a snapshot to an empty directory.
 fn receive(mut stream: storage::Stream) -> Store {
-    let mut import = storage::Import::new(MemoryDisk::new(512));
+    let mut import = storage::Import::in_steps(MemoryDisk::new(512), STEP_BYTES);
     while let Some(chunk) = stream.next_chunk().expect("sound files") {
         import = block_on(import.write(&chunk)).expect("a sound chunk");
     }

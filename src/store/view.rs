@@ -10,11 +10,10 @@ use super::auth::state::Auth;
 use super::compactions::Compactions;
 use super::count::RecentCounts;
 use super::members::Members;
-use super::meta::Meta;
+use super::meta::{Meta, Stamp};
 use super::mirror::{Hold, Mirror};
 use super::state::State;
 use super::v2::meta::Numbers;
-use crate::tree::{Format, Stamp};
 
 /// An immutable state of the store that any thread can read. Clones share it, and keep its memory and its files alive.
 #[derive(Clone, Debug)]
@@ -75,15 +74,15 @@ impl View {
         Export::new(&self.0.snapshot)
     }
 
-    /// The lowest B+tree format version that can hold this view's data. Auth data, a migration or compressed values raise it, so
-    /// that releases without these features refuse the file instead of misreading it.
-    pub fn tree_format(&self) -> Format {
+    /// Whether the data may contain [compressed values](super::compressed).
+    pub(super) fn has_compressed(&self) -> bool {
+        self.0.state.has_compressed
+    }
+
+    /// Whether Urd's first release knows all that this view has. It knows no auth data, migration or compressed values.
+    pub fn fits_first_release(&self) -> bool {
         let State { has_compressed, auth, mirror, hold, .. } = &self.0.state;
-        match has_compressed {
-            true => Format::V3,
-            false if auth.has_changed() || mirror.is_some() || hold.is_some() => Format::V2,
-            false => Format::V1,
-        }
+        !has_compressed && !auth.has_changed() && mirror.is_none() && hold.is_none()
     }
 
     /// Index and term of the last raft entry that this view contains.

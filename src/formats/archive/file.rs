@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Files have format 3: the tag is the link in the file's name, and the member is 0. A file with a numbered name has that number
-//! as its tag, and format 1 or 2. A base of format 1 has the stream of a [tree](urd_store::tree).
+//! as its tag, and format 1 or 2. A base of format 1 has the stream of release 0.1.0.
 //!
 //! A record's revision is 0 if it is not known. Each checksum covers all other bytes of its part. Revision and time are those
 //! after the entry. Files are written under another name, made durable, and renamed (`output`).

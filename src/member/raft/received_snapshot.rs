@@ -7,7 +7,7 @@ use raft::eraftpb::Message;
 use urd_base::ids::{Index, Term};
 use urd_base::limits::RECEIVED_NUMBER_MAX;
 use urd_engine::Incoming;
-use urd_store::tree::Stamp;
+use urd_store::Stamp;
 use urd_store::{self as store, Store};
 use urd_wal::disk::Disk;
 

@@ -3,9 +3,8 @@
 use raft::eraftpb::HardState;
 use urd_base::ids::{Index, Term};
 use urd_engine::{Failure, Salvage};
-use urd_store::Store;
 use urd_store::storage;
-use urd_store::tree::Stamp;
+use urd_store::{Stamp, Store};
 use urd_wal::disk::Disk;
 use urd_wal::{Offline, OpenError, salvage};
 

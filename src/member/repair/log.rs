@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use raft::eraftpb::HardState;
 use urd_base::ids::{Index, Term};
-use urd_store::tree::Stamp;
+use urd_store::Stamp;
 
 use super::pieces::{Wanted, term_of};
 

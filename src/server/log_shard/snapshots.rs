@@ -21,7 +21,6 @@ use tokio::sync::{Mutex, oneshot};
 use urd_base::ids::{Index, MemberId};
 use urd_base::limits;
 use urd_base::random;
-use urd_base::version::Feature;
 use urd_member::raft::message::snapshot_message;
 use urd_member::{Event, PeerEvent, snapshots};
 use urd_peer::{SnapshotReader, Transport};
@@ -172,13 +171,12 @@ async fn stream(
     view: View,
 ) -> Result<(), String> {
     let version = transport.highest_version(to).unwrap_or(view.members().version());
-    let mut export = Some(if version.has(Feature::FileSnapshots) {
-        Stream::of(&view)
-    } else {
+    if Stream::needs_conversion(version) {
         tracing::info!(%to, "converting the snapshot for a member that runs an earlier release");
-        let number = random::unpredictable().map_err(|error| error.to_string())?;
-        Stream::of_tree(disk, &view, number).await.map_err(|error| error.to_string())?
-    });
+    }
+    let number = random::unpredictable().map_err(|error| error.to_string())?;
+    let export = Stream::for_version(disk, &view, version, number).await;
+    let mut export = Some(export.map_err(|error| error.to_string())?);
     drop(view);
     let mut begun: Option<Instant> = None;
     let mut pace = Pace::default();

@@ -28,7 +28,6 @@ use urd_store::auth::Change;
 use urd_store::command::Batch;
 use urd_store::history::Mark;
 use urd_store::members::Members;
-use urd_store::tree::Format;
 
 use super::inbox::Inbox;
 use super::snapshots;
@@ -99,8 +98,8 @@ impl World for ServerWorld {
     }
 
     /// Raises the format in `identity.json` before a checkpoint is written that Urd's first release cannot read.
-    fn prepare_checkpoint(&self, format: Format) -> impl Future<Output = ()> + 'static {
-        let data_dir = (format > Format::V1).then(|| self.data_dir.clone());
+    fn prepare_checkpoint(&self, view: &View) -> impl Future<Output = ()> + 'static {
+        let data_dir = if view.fits_first_release() { None } else { Some(self.data_dir.clone()) };
         async move {
             let Some(data_dir) = data_dir else { return };
             let noted = move || refuse_first_release(&data_dir);

@@ -21,7 +21,6 @@ use urd_config::{MEMBER, log_dir, snap_dir, state_dir, tree_dir};
 use urd_engine::Engine;
 use urd_member::raft::entry;
 use urd_store::storage;
-use urd_store::tree::Format;
 use urd_store::{Fault, Store};
 use urd_wal::disk::plain::PlainDisk;
 
@@ -209,7 +208,7 @@ impl NewMember {
         self.building.starts_with(&self.target.data_dir)
     }
 
-    /// Writes a checkpoint of `store`; `None` removes the store's files. Returns whether the data need a format above `V1`, which
+    /// Writes a checkpoint of `store`; `None` removes the store's files. Returns whether the data have records that
     /// Urd's first release cannot read.
     async fn write_checkpoint(&self, store: Option<Store>) -> Result<bool, Error> {
         let disk = self.disk()?;
@@ -219,7 +218,7 @@ impl NewMember {
             return Ok(false);
         };
         store.write_checkpoint(&disk).await?;
-        Ok(store.view().tree_format() > Format::V1)
+        Ok(!store.view().fits_first_release())
     }
 
     async fn write(

@@ -3,82 +3,64 @@
 use urd_engine::{Failure, Incoming};
 use urd_wal::disk::Disk;
 
-use super::upgrade::{self, open_written};
+use super::directory::STEP_BYTES;
 use crate::tree;
-
-/// The file that holds a snapshot from an earlier release until it is converted. Opening the directory removes it.
-const TREE_FILE: &str = "checkpoint.incoming";
 
 /// Writes a received snapshot to the store's directory. Only one import may use a directory at a time. After an error its files
 /// are removed, and the directory is as before.
 pub struct Import<D: Disk> {
     disk: D,
+    step_bytes: u64,
     /// The importer for the snapshot's format. `None` before the first chunk.
-    stream: Option<Stream<D>>,
+    importer: Option<Importer<D>>,
 }
 
-enum Stream<D: Disk> {
+enum Importer<D: Disk> {
     Files(urd_engine::Import<D>),
-    Tree(Box<tree::Import<D>>),
+    Tree(tree::Receiver<D>),
 }
 
 impl<D: Disk> Import<D> {
     pub fn new(disk: D) -> Self {
-        Self { disk, stream: None }
+        Self::in_steps(disk, STEP_BYTES)
+    }
+
+    /// An import that buffers about `step_bytes` at a time if it has to convert the snapshot of an earlier release.
+    pub fn in_steps(disk: D, step_bytes: u64) -> Self {
+        Self { disk, step_bytes, importer: None }
     }
 
     /// Writes the next chunk of the received snapshot to disk, and flushes it.
     pub async fn write(mut self, chunk: &[u8]) -> Result<Self, Failure> {
         let disk = self.disk.clone();
-        let stream = match self.stream.take() {
-            Some(stream) => stream,
+        let importer = match self.importer.take() {
+            Some(importer) => importer,
             None if urd_engine::Import::<D>::accepts(chunk) => {
-                Stream::Files(urd_engine::Import::begin(disk).await?)
+                Importer::Files(urd_engine::Import::begin(disk).await?)
             }
-            None => {
-                urd_engine::remove(&disk, TREE_FILE).await?;
-                Stream::Tree(Box::new(tree::Import::begin(disk, TREE_FILE).await?))
-            }
+            None => Importer::Tree(tree::Receiver::begin(disk).await?),
         };
-        self.stream = Some(match stream {
-            Stream::Files(import) => Stream::Files(import.write(chunk).await?),
-            Stream::Tree(mut import) => {
-                if let Err(failure) = import.write(chunk).await {
-                    urd_engine::remove(&self.disk, TREE_FILE).await.ok();
-                    return Err(failure);
-                }
-                Stream::Tree(import)
-            }
+        self.importer = Some(match importer {
+            Importer::Files(import) => Importer::Files(import.write(chunk).await?),
+            Importer::Tree(receiver) => Importer::Tree(receiver.write(chunk).await?),
         });
         Ok(self)
     }
 
     /// Makes the received snapshot durable. Fails if it is incomplete, or if the engine cannot read its files.
     pub async fn finish(self) -> Result<Incoming<D>, Failure> {
-        let disk = &self.disk;
-        let import = match self.stream {
-            None => return Err(Failure::Refused("there are none".to_owned())),
-            Some(Stream::Files(import)) => return import.finish().await,
-            Some(Stream::Tree(import)) => import,
-        };
-        let convert = async {
-            import.finish().await?;
-            upgrade::convert(disk, open_written(disk, TREE_FILE).await?, u64::MAX).await
-        };
-        let converted = convert.await;
-        urd_engine::remove(disk, TREE_FILE).await.ok();
-        converted.map_err(|failure| match failure {
-            Failure::Damaged(damage) => Failure::Refused(damage.what),
-            failure => failure,
-        })
+        match self.importer {
+            Some(Importer::Files(import)) => import.finish().await,
+            Some(Importer::Tree(receiver)) => receiver.finish(self.step_bytes).await,
+            None => Err(Failure::Refused("there are none".to_owned())),
+        }
     }
 
     /// Removes the files of a snapshot that was received in part.
     pub async fn discard(self) {
-        match self.stream {
-            Some(Stream::Files(import)) => import.discard().await,
-            // Ignore a failure to remove the partly received snapshot: the next start removes it.
-            Some(Stream::Tree(_)) => drop(urd_engine::remove(&self.disk, TREE_FILE).await),
+        match self.importer {
+            Some(Importer::Files(import)) => import.discard().await,
+            Some(Importer::Tree(receiver)) => receiver.discard().await,
             None => {}
         }
     }

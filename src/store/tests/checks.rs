@@ -41,8 +41,8 @@ impl Bench {
     }
 
     fn append(&mut self, main: i64, record: Option<&Record<'_>>) {
-        let place = (self.engine.place(b"a").0, at(main));
-        append(&mut self.engine, place, b"a", record, &mut Vec::new());
+        let (place, _) = self.engine.place(b"a");
+        append(&mut self.engine, place, at(main), b"a", record, &mut Vec::new());
     }
 
     fn view(&mut self) -> View {

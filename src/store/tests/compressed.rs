@@ -126,12 +126,12 @@ fn a_checkpoint_with_compressed_values_has_another_format() {
         ok(feed.apply(&command));
         let view = feed.view();
         let mut store = feed.reopen(&disk);
-        formats.push(view.tree_format());
+        formats.push(Format::of(&view));
         assert_eq!(store.check(), []);
         let restored = store.publish();
         assert_eq!(restored.range(&range("a", "z")), view.range(&range("a", "z")));
         assert_eq!(restored.hash_kv(0), view.hash_kv(0));
-        assert_eq!(restored.tree_format(), view.tree_format());
+        assert_eq!(Format::of(&restored), Format::of(&view));
     }
     assert_eq!(formats, [Format::V1, Format::V3, Format::V3]);
 }

@@ -272,7 +272,7 @@ fn copied_values_can_be_compressed() {
     ok(copy.apply(&step(Step::Changes(changes(1, vec![change])))));
     let read = copy.view().range(&range("a", "")).expect("it is there");
     assert_eq!(read.kvs[0].value, value);
-    assert_eq!(copy.store.publish().tree_format(), Format::V3);
+    assert_eq!(Format::of(&copy.store.publish()), Format::V3);
     let mut entry = BatchBuilder::default();
     entry.append_command(&step(Step::Changes(changes(2, vec![damaged]))));
     assert_eq!(Batch::decode(entry.finish()), Err(DecodeError::Value));
@@ -498,9 +498,9 @@ fn users_and_roles_are_replaced_as_a_whole() {
 fn the_first_release_does_not_open_a_checkpoint_of_a_migration() {
     let mut copy = Feed::new();
     copy.view();
-    assert_eq!(copy.store.publish().tree_format(), Format::V1);
+    assert_eq!(Format::of(&copy.store.publish()), Format::V1);
     let mut copy = follower();
     copy.view();
-    assert_eq!(copy.store.publish().tree_format(), Format::V2);
+    assert_eq!(Format::of(&copy.store.publish()), Format::V2);
     assert_eq!(ok(copy.apply(&begin())), Response::Mirror);
 }

@@ -3,11 +3,12 @@
 use std::pin::pin;
 
 use futures_lite::future::{block_on, poll_once};
+use urd_base::version::FIRST;
 use urd_wal::disk::memory::{MemoryDisk, Survival};
 
 use super::generator::Generator;
 use super::load::Changes;
-use super::{Feed, open, receive};
+use super::{Feed, STEP_BYTES, open, receive};
 use crate::Store;
 use crate::storage::{self, CHECKPOINT_FILE, Failure, Stream};
 
@@ -61,7 +62,8 @@ fn files_and_streams_keep_all_data() {
         let view = feed.store.view();
         assert_eq!(disk.names(), [CHECKPOINT_FILE]);
         let read = Store::open(block_on(storage::read(&disk, &mut Vec::new())).unwrap()).unwrap();
-        let of_tree = block_on(Stream::of_tree(&MemoryDisk::new(512), &view, 1)).unwrap();
+        let of_tree =
+            block_on(Stream::for_version(&MemoryDisk::new(512), &view, FIRST, 1)).unwrap();
         let expected = contents(&mut feed.store);
         for mut store in
             [read, open(&disk), open(&disk), receive(of_tree), receive(Stream::of(&view))]
@@ -84,7 +86,7 @@ fn a_power_cut_in_a_conversion_loses_nothing() {
             disk.crash_at(cut);
             let convert = async {
                 match is_upgrade {
-                    true => storage::open(&disk, u64::MAX).await.map(drop),
+                    true => storage::open_in_steps(&disk, u64::MAX, STEP_BYTES).await.map(drop),
                     false => storage::downgrade(&disk, &view).await,
                 }
             };

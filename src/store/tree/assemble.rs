@@ -15,20 +15,21 @@
 //!
 //! [`import`](super::import) writes the pages.
 
-use urd_base::ids::PageId;
 use urd_base::limits::RECEIVED_NUMBER_MAX;
 use urd_engine::Failure;
 
 use super::cell::{CellKey, CellValue, RunRef};
 use super::damage::{Damage, Mismatch, ensure, show};
-use super::file::{META_PAGES, Meta, Stamp};
+use super::file::{META_PAGES, Meta};
 use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES, PAGES_MAX, seal, u32_at, u64_at, verify};
 use super::page::{BRANCH_KEY_BYTES_MAX, KIND_AT, KIND_RUN, Kind, LEAF_KEY_BYTES_MAX, Node};
+use super::page_id::PageId;
 use super::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, run_pages, write_run};
 use super::stream::{
     self, CHUNK_BYTES, CHUNK_HEAD_BYTES, END_BYTES, END_CRC_AT, HEADER_BYTES, Header,
 };
 use super::untrusted;
+use crate::meta::Stamp;
 
 /// Length limit of a key or value in a received B+tree, well above the size of the largest request.
 pub(super) const RUN_BYTES_MAX: usize = 64 << 20;
@@ -485,6 +486,6 @@ impl Order {
 }
 
 /// File offset of the first page after the meta pages.
-pub(crate) const BEGIN_BYTES: u64 = FIRST_PAGE.0 * PAGE_BYTES as u64;
+pub(super) const BEGIN_BYTES: u64 = FIRST_PAGE.0 * PAGE_BYTES as u64;
 
 const _: () = assert!(FIRST_PAGE.0 == META_PAGES);

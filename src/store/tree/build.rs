@@ -2,24 +2,24 @@
 //!
 //! [`Build`] numbers the pages without holes and lays them out for a checkpoint file. The caller writes them.
 
-use urd_base::ids::PageId;
-
 use super::assemble::full_set;
 use super::cell::{
     BRANCH_HEAD_BYTES, BranchCell, CellKey, CellValue, KEY_PREFIX_BYTES, LEAF_HEAD_BYTES, LeafCell,
     RUN_REF_BYTES, RunRef,
 };
-use super::file::{Format, Meta, Stamp};
+use super::file::{Format, Meta};
 use super::layout::{FIRST_PAGE, PAGE_BYTES};
 use super::page::{
     BRANCH_KEY_BYTES_MAX, CELL_BYTES_MAX, Kind, LEAF_KEY_BYTES_MAX, Node, SLOT_BYTES, USABLE_BYTES,
 };
+use super::page_id::PageId;
 use super::run::write_run;
+use crate::meta::Stamp;
 
 /// Each page records the version of the copy-on-write tree in which it was written. A newly built file has only this version.
 const VERSION: u64 = 1;
 
-pub(crate) struct Build {
+pub(super) struct Build {
     next: PageId,
     /// Complete pages that the caller has not taken for writing yet.
     out: Vec<u8>,
@@ -78,7 +78,7 @@ impl Default for Build {
 
 impl Build {
     /// Adds a record. Keys must ascend. `counted` says whether the record counts as a live user key.
-    pub(crate) fn add(&mut self, key: &[u8], value: &[u8], counted: bool) {
+    pub(super) fn add(&mut self, key: &[u8], value: &[u8], counted: bool) {
         let is_next = self.records == 0 || self.last.as_slice() < key;
         assert!(is_next, "invariant: the records are added in their order");
         let key_run = (key.len() > LEAF_KEY_BYTES_MAX).then(|| self.add_run(key));
@@ -98,17 +98,17 @@ impl Build {
     }
 
     /// Takes the pages built so far. In the tree's file they follow those of the previous call, or begin at `BEGIN_BYTES`.
-    pub(crate) fn take_pages(&mut self) -> Vec<u8> {
+    pub(super) fn take_pages(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.out)
     }
 
     /// Length of what [`Build::take_pages`] would return.
-    pub(crate) fn ready_bytes(&self) -> usize {
+    pub(super) fn ready_bytes(&self) -> usize {
         self.out.len()
     }
 
     /// Completes the tree, and returns its meta page. Write the remaining pages first, and the meta page last.
-    pub(crate) fn finish(&mut self, stamp: Stamp, format: Format) -> Meta {
+    pub(super) fn finish(&mut self, stamp: Stamp, format: Format) -> Meta {
         self.end_leaf();
         let (root, depth) = self.end_branches();
         let free = self.next;

@@ -3,9 +3,8 @@
 //! A cell is read and written through the same type, which borrows the page. Keys and values too long for a page leave a
 //! [`RunRef`] in the cell; a key also leaves its first bytes, which decide most comparisons without its overflow pages.
 
-use urd_base::ids::PageId;
-
 use super::layout::{u16_at, u32_at, u64_at};
+use super::page_id::PageId;
 
 /// Bytes of a long key that are also in its cell. The whole key is in overflow pages.
 pub(super) const KEY_PREFIX_BYTES: usize = 128;

@@ -1,14 +1,15 @@
 //! Describes damage in pages.
 
 use thiserror::Error;
-use urd_base::ids::PageId;
+
+use super::page_id::PageId;
 
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("page {page}: expected {expected}, found {found}")]
-pub struct Damage {
-    pub page: PageId,
-    pub expected: String,
-    pub found: String,
+pub(crate) struct Damage {
+    pub(super) page: PageId,
+    pub(super) expected: String,
+    pub(super) found: String,
 }
 
 impl Damage {

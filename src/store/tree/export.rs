@@ -6,12 +6,13 @@
 use bytes::Bytes;
 
 use super::damage::Damage;
+use super::file::Meta;
 use super::layout::PAGE_BYTES;
 use super::map::Shape;
 use super::open::Tree;
 use super::stream::{self, CHUNK_BYTES, CHUNK_HEAD_BYTES, Header, Reference, references};
 
-pub struct Export {
+pub(crate) struct Export {
     tree: Tree,
     /// The pages still to be sent, the next one last.
     stack: Vec<Reference>,
@@ -27,8 +28,8 @@ pub struct Export {
 }
 
 impl Export {
-    pub fn new(tree: Tree) -> Export {
-        let super::Meta { format, version, root, depth, records, end, stamp, .. } = tree.meta;
+    pub(super) fn new(tree: Tree) -> Export {
+        let Meta { format, version, root, depth, records, end, stamp, .. } = tree.meta;
         let header = Header { format, version, root, depth, records, pages: end.0, stamp };
         let stack = vec![Reference::node(header.root)];
         let mut export = Export {
@@ -46,18 +47,18 @@ impl Export {
     }
 
     /// Limits the chunks in which the tree is exported to `bytes` bytes. It cannot raise the default limit.
-    pub fn in_chunks_of(self, bytes: usize) -> Export {
+    pub(crate) fn in_chunks_of(self, bytes: usize) -> Export {
         Export { chunk_bytes: bytes.clamp(CHUNK_HEAD_BYTES + 1, CHUNK_BYTES), ..self }
     }
 
     /// The approximate fraction of the tree's pages that is already exported, 0 to 1.
-    pub fn progress(&self) -> f64 {
+    pub(crate) fn progress(&self) -> f64 {
         self.pages as f64 / self.tree.meta.end.0.max(self.pages).max(1) as f64
     }
 
     /// The exported tree's next chunk, of [`CHUNK_BYTES`] at most; `None` after the last one. It may wait for the disk, so do not
     /// call it on a shard. An error means that a page of this member's own file is damaged; the export cannot continue.
-    pub fn next_chunk(&mut self) -> Result<Option<Bytes>, Damage> {
+    pub(crate) fn next_chunk(&mut self) -> Result<Option<Bytes>, Damage> {
         while self.chunk.len() < self.chunk_bytes && !self.is_ended {
             match self.stack.pop() {
                 Some(next) => self.page(next)?,

@@ -4,10 +4,12 @@
 
 use std::fmt;
 
-use urd_base::ids::{Index, PageId, Term};
+use urd_base::ids::{Index, Term};
 
 use super::damage::Mismatch;
 use super::layout::{PAGE_BYTES, seal, u32_at, u64_at, verify};
+use super::page_id::PageId;
+use crate::meta::Stamp;
 
 /// The first bytes of a meta page.
 pub(super) const MAGIC: [u8; 8] = *b"urd-tree";
@@ -32,7 +34,7 @@ pub(super) const META_TERM_AT: usize = 80;
 /// the records differ.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u32)]
-pub enum Format {
+pub(crate) enum Format {
     /// The original format, which every release reads.
     #[default]
     V1 = 1,
@@ -44,7 +46,7 @@ pub enum Format {
 
 impl Format {
     /// The newest format that this release reads.
-    pub(crate) const NEWEST: Self = Self::V3;
+    pub(super) const NEWEST: Self = Self::V3;
     const ALL: [Self; 3] = [Self::V1, Self::V2, Self::V3];
 
     pub(super) fn from_number(number: u32) -> Option<Self> {
@@ -58,32 +60,24 @@ impl fmt::Display for Format {
     }
 }
 
-/// Index and term of the last raft entry that a checkpoint contains.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stamp {
-    /// The index of the last raft entry that the checkpoint contains.
-    pub index: Index,
-    pub term: Term,
-}
-
 /// The meta page of a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Meta {
+pub(super) struct Meta {
     /// The format that a release must understand to read the records.
-    pub format: Format,
+    pub(super) format: Format,
     /// Counts the file's checkpoints from 1.
-    pub number: u64,
+    pub(super) number: u64,
     /// A counter that earlier releases raised each time they published the B+tree to readers. No page's version may exceed it.
-    pub version: u64,
-    pub root: PageId,
+    pub(super) version: u64,
+    pub(super) root: PageId,
     /// Number of pages on a path from the root to a leaf, both included.
-    pub depth: u64,
-    pub records: u64,
+    pub(super) depth: u64,
+    pub(super) records: u64,
     /// The id after the last page in use, which is the file's minimum length in pages.
-    pub end: PageId,
+    pub(super) end: PageId,
     /// The first page of the bitmap of free pages.
-    pub free: PageId,
-    pub stamp: Stamp,
+    pub(super) free: PageId,
+    pub(super) stamp: Stamp,
 }
 
 /// The format number of the meta page `page`, if it is newer than this release reads. `None` also if the number is only damaged:
@@ -107,11 +101,11 @@ impl Meta {
     }
 
     /// The meta page's offset in the file.
-    pub(crate) fn offset(&self) -> u64 {
+    pub(super) fn offset(&self) -> u64 {
         self.place().0 * PAGE_BYTES as u64
     }
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub(super) fn encode(&self) -> Vec<u8> {
         let mut page = vec![0; PAGE_BYTES];
         page[META_MAGIC_AT..META_FORMAT_AT].copy_from_slice(&MAGIC);
         page[META_FORMAT_AT..META_PAGE_BYTES_AT]

@@ -5,7 +5,7 @@ use urd_wal::disk::{Disk, File};
 
 use super::assemble::{Assembly, BEGIN_BYTES};
 
-pub struct Import<D: Disk> {
+pub(super) struct Import<D: Disk> {
     disk: D,
     name: &'static str,
     file: D::File,
@@ -16,13 +16,13 @@ pub struct Import<D: Disk> {
 
 impl<D: Disk> Import<D> {
     /// Creates the file `name`, which must not exist, for a B+tree that arrives in chunks.
-    pub async fn begin(disk: D, name: &'static str) -> Result<Self, Failure> {
+    pub(super) async fn begin(disk: D, name: &'static str) -> Result<Self, Failure> {
         let file = disk.open_cached(name).await.map_err(Failure::of(&disk, "create", name))?;
         Ok(Self { disk, name, file, assembly: Assembly::default(), end: BEGIN_BYTES })
     }
 
     /// Verifies the next received chunk of a B+tree, and writes all pages that are now complete. An error ends the import.
-    pub async fn write(&mut self, chunk: &[u8]) -> Result<(), Failure> {
+    pub(super) async fn write(&mut self, chunk: &[u8]) -> Result<(), Failure> {
         self.assembly.take(chunk)?;
         let pages = self.assembly.pages();
         let offset = self.end;
@@ -31,7 +31,7 @@ impl<D: Disk> Import<D> {
     }
 
     /// Completes the imported tree's file with its meta page, and closes it. Fails if chunks are still missing.
-    pub async fn finish(self) -> Result<(), Failure> {
+    pub(super) async fn finish(self) -> Result<(), Failure> {
         let (set, meta) = self.assembly.finish()?;
         self.write_at(self.end, set).await?;
         self.write_at(meta.offset(), meta.encode()).await?;

@@ -2,9 +2,8 @@
 //!
 //! `FORMAT.md` specifies the bytes.
 
-use urd_base::ids::PageId;
-
 use super::damage::Mismatch;
+use super::page_id::PageId;
 
 pub(super) const PAGE_BYTES: usize = 4096;
 /// Size of the trailer (page id and checksum) that ends each page in a file. It is as large as an `Arc`'s two reference counts,

@@ -1,33 +1,44 @@
 //! The B+tree in which releases before the [engine](urd_engine) kept all data: checkpoint formats 1 to 3.
 //!
-//! This release only converts it. [`Tree`] reads a file, and `build` makes one from sorted records. [`export`] and [`import`]
-//! make and receive the stream that such releases send as a snapshot, and that their archives have. `FORMAT.md` specifies the
-//! bytes, and the module `trees` the records.
+//! This release only converts it, and only [`storage`](crate::storage) uses this module. `FORMAT.md` specifies the bytes.
+//!
+//! - `detect`: whether a directory has a tree. `upgrade`: converts a tree into files of the engine. `downgrade`: makes a tree
+//!   from a view. `records`: the conversion of the records in both directions.
+//! - `open`, `verify`, `read`: read a file. `build`: makes one from sorted records.
+//! - `export`, `import`: make and check the stream that earlier releases send as a snapshot, and that their archives have.
+//!   `receive`: converts such a stream.
 
 mod assemble;
-pub(crate) mod build;
+mod build;
 mod cell;
 mod damage;
-pub mod export;
+mod detect;
+mod downgrade;
+mod export;
 mod file;
-pub mod import;
+mod import;
 mod layout;
 mod map;
 mod open;
 mod page;
+mod page_id;
 mod read;
+mod receive;
+mod records;
 mod run;
 mod stream;
 mod untrusted;
+mod upgrade;
 mod verify;
 
 #[cfg(test)]
 mod tests;
 
-pub(crate) use assemble::BEGIN_BYTES;
-pub use damage::Damage;
-pub use export::Export;
-pub use file::{Format, Meta, Stamp};
-pub use import::Import;
-pub use open::{Tree, open};
-pub use read::Cursor;
+pub(crate) use detect::is_in;
+pub(crate) use downgrade::{downgrade, export};
+pub(crate) use export::Export;
+#[cfg(test)]
+pub(crate) use file::Format;
+pub(crate) use receive::Receiver;
+pub use upgrade::CheckpointFile;
+pub(crate) use upgrade::{convert_directory, read_directory, read_file};

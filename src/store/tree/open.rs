@@ -1,6 +1,5 @@
 //! Opens the newest checkpoint of a file, and checks its meta page.
 
-use urd_base::ids::PageId;
 use urd_base::limits::NUMBER_MAX;
 use urd_engine::Failure;
 use urd_wal::disk::ReadDisk;
@@ -9,26 +8,27 @@ use super::damage::Damage;
 use super::file::{META_PAGES, Meta, later_format};
 use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES};
 use super::map::Map;
+use super::page_id::PageId;
 
 /// An opened B+tree file, the checkpoint format of earlier releases. Call [`Tree::verify`] before any record is read.
-pub struct Tree {
+pub(super) struct Tree {
     pub(super) map: Map,
-    pub meta: Meta,
+    pub(super) meta: Meta,
 }
 
 impl Tree {
     /// Builds the error for a damaged page of this tree, with the file's name and the page's offset.
-    pub fn failure(&self, damage: &Damage) -> Failure {
+    pub(super) fn failure(&self, damage: &Damage) -> Failure {
         damaged(&self.map, damage.page.0, damage.to_string())
     }
 
     /// Reports an invalid record, described by `what`, as damage of the tree's file.
-    pub fn invalid(&self, what: String) -> Failure {
+    pub(super) fn invalid(&self, what: String) -> Failure {
         damaged(&self.map, 0, what)
     }
 
     /// The tree file's size in bytes, up to the end of its last page in use.
-    pub fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         self.meta.end.0 * PAGE_BYTES as u64
     }
 }
@@ -40,7 +40,7 @@ fn damaged(map: &Map, page: u64, what: String) -> Failure {
 }
 
 /// Opens the newest checkpoint in the B+tree file `name`, if it has one. The file must not be written while the `Tree` exists.
-pub async fn open<D: ReadDisk>(
+pub(super) async fn open<D: ReadDisk>(
     disk: &D,
     name: &str,
     warnings: &mut Vec<String>,

@@ -12,13 +12,12 @@
 
 use std::ops::Range;
 
-use urd_base::ids::PageId;
-
 use super::cell::{
     BRANCH_HEAD_BYTES, BranchCell, CHILD_AT, COUNTED_AT, CellKey, FLAG_COUNTED, KEY_LEN_AT,
     KEY_PREFIX_BYTES, LEAF_HEAD_BYTES, LeafCell, RUN_REF_BYTES, VALUE_LEN_AT, key_part,
 };
 use super::layout::{PAGE_BYTES, TRAILER_BYTES, seal, u16_at, u64_at};
+use super::page_id::PageId;
 
 /// Size of a page in memory, where it lacks the trailer that it has in a file.
 pub(super) const BODY_BYTES: usize = PAGE_BYTES - TRAILER_BYTES;

@@ -5,7 +5,7 @@ use super::open::Tree;
 use super::page::{Kind, Node};
 
 /// An iterator over a tree's keys and values, in key order.
-pub struct Cursor<'a> {
+pub(super) struct Cursor<'a> {
     tree: &'a Tree,
     /// The pages from the root to a leaf, each with the index of its next cell.
     path: Vec<(&'a Node, usize)>,
@@ -13,7 +13,7 @@ pub struct Cursor<'a> {
 
 impl Tree {
     /// The records from `key` on.
-    pub fn records(&self, key: &[u8]) -> Cursor<'_> {
+    pub(super) fn records(&self, key: &[u8]) -> Cursor<'_> {
         let mut node = self.map.node(self.meta.root);
         let mut path = Vec::with_capacity(4);
         while node.kind() == Kind::Branch {

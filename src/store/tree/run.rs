@@ -2,10 +2,9 @@
 //!
 //! A run takes as many pages as header, data and trailer need.
 
-use urd_base::ids::PageId;
-
 use super::layout::{PAGE_BYTES, TRAILER_BYTES, seal};
 use super::page::{KIND_AT, KIND_RUN};
+use super::page_id::PageId;
 
 /// Size of the header of overflow pages: kind (1), zero (3), length (4), version (8).
 pub(super) const RUN_HEADER_BYTES: usize = 16;

@@ -2,18 +2,20 @@
 //!
 //! `FORMAT.md` specifies and explains it. [`export`](super::export) makes the stream, `assemble` reads it.
 
-use urd_base::ids::{Index, PageId, Term};
+use urd_base::ids::{Index, Term};
 use urd_base::version::NEWER;
 
 use super::cell::RunRef;
 use super::damage::Mismatch;
-use super::file::{Format, Stamp};
+use super::file::Format;
 use super::layout::{PAGE_BYTES, u32_at, u64_at};
 use super::map::Shape;
 use super::page::{Kind, Node};
+use super::page_id::PageId;
+use crate::meta::Stamp;
 
 /// Size limit of one chunk of a snapshot stream. The receiver verifies and writes one chunk at a time.
-pub const CHUNK_BYTES: usize = 512 << 10;
+pub(super) const CHUNK_BYTES: usize = 512 << 10;
 /// Size of the sequence number with which each chunk of a snapshot stream begins.
 pub(super) const CHUNK_HEAD_BYTES: usize = 8;
 
@@ -46,20 +48,20 @@ pub(super) const END_CRC_AT: usize = 16;
 pub(super) const END_BYTES: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Header {
+pub(super) struct Header {
     /// The data format of the snapshot's records, which the receiving release must understand.
-    pub format: Format,
+    pub(super) format: Format,
     /// The B+tree's version: a counter that earlier releases raised for each published view. No page may have a higher version.
-    pub version: u64,
+    pub(super) version: u64,
     /// The id that the B+tree's root page has at the snapshot's sender.
-    pub root: PageId,
+    pub(super) root: PageId,
     /// Pages from the root to a leaf, both included.
-    pub depth: u64,
-    pub records: u64,
+    pub(super) depth: u64,
+    pub(super) records: u64,
     /// Approximate number of pages in the snapshot, for progress reports.
-    pub pages: u64,
+    pub(super) pages: u64,
     /// Index and term of the last raft entry that was applied to the snapshot's tree.
-    pub stamp: Stamp,
+    pub(super) stamp: Stamp,
 }
 
 /// A reference to a tree node, or to the overflow pages of a long key or value.

@@ -1,7 +1,5 @@
 //! Compares the tables and examples of `FORMAT.md` with the code.
 
-use urd_base::ids::PageId;
-
 use crate::tree::assemble::RUN_BYTES_MAX;
 use crate::tree::cell::{
     BRANCH_HEAD_BYTES, BranchCell, CHILD_AT, COUNTED_AT, CellKey, CellValue, FLAG_COUNTED,
@@ -23,6 +21,7 @@ use crate::tree::page::{
     LEAF_KEY_BYTES_MAX, Node, SLOT_BYTES, SLOT_HEAD_AT, SLOT_OFFSET_AT, SUM_AT, TREND_AT,
     USABLE_BYTES, VERSION_AT,
 };
+use crate::tree::page_id::PageId;
 use crate::tree::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, write_run};
 use crate::tree::stream;
 

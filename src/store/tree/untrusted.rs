@@ -6,8 +6,6 @@
 //!
 //! This module checks each page alone. `assemble` checks how keys and pages fit together.
 
-use urd_base::ids::PageId;
-
 use super::cell::{
     BRANCH_HEAD_BYTES, FLAG_COUNTED, FLAG_KEY_IN_RUN, FLAG_VALUE_IN_RUN, KEY_LEN_AT,
     KEY_PREFIX_BYTES, LEAF_HEAD_BYTES, RUN_REF_BYTES, VALUE_LEN_AT,
@@ -19,6 +17,7 @@ use super::page::{
     HOLES_AT, Head, KIND_AT, KIND_BRANCH, KIND_LEAF, Kind, Node, SLOT_BYTES, SLOT_OFFSET_AT,
     USABLE_BYTES,
 };
+use super::page_id::PageId;
 
 /// Validates the leaf or branch in `body`, without looking at other pages. `page` is its id, for error messages.
 pub(super) fn node(page: PageId, body: &[u8; BODY_BYTES]) -> Result<Box<Node>, Damage> {

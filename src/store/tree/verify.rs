@@ -11,7 +11,7 @@ impl Tree {
     ///
     /// # Errors
     /// The first damage.
-    pub fn verify(&self) -> Result<(), Damage> {
+    pub(super) fn verify(&self) -> Result<(), Damage> {
         let mut seen = vec![false; self.map.end().0 as usize];
         let mut records = 0;
         let mut waiting = vec![(Shape::Node, self.meta.root, self.meta.depth)];

@@ -10,7 +10,7 @@ use futures_lite::future::block_on;
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::{self, export};
 use urd_store::Store;
-use urd_store::{storage, tree};
+use urd_store::storage::{self, CheckpointFile};
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
 use crate::failure::{Failure, complain};
@@ -35,12 +35,12 @@ pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure>
         None => {
             let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             let disk = ReadOnlyDisk::new(directory);
-            match block_on(tree::open(&disk, name, &mut Vec::new())) {
-                Ok(Some(tree)) => {
-                    without_log(file, Store::open(storage::in_memory(tree)?)?, accepts_loss)?
+            match block_on(storage::read_checkpoint_file(&disk, name))? {
+                CheckpointFile::Whole(engine) => {
+                    without_log(file, Store::open(*engine)?, accepts_loss)?
                 }
-                Err(storage::Failure::Newer { .. }) => return Err(only_a_list(file)),
-                _ => return Err(failure(file, error)),
+                CheckpointFile::List => return Err(only_a_list(file)),
+                CheckpointFile::Unknown => return Err(failure(file, error)),
             }
         }
     };

@@ -7,8 +7,7 @@ use std::io::Write;
 
 use urd_engine::Engine;
 use urd_member::raft::replay::{decode_batch, for_each_entry};
-use urd_store::Store;
-use urd_store::tree::Stamp;
+use urd_store::{Stamp, Store};
 
 use crate::failure::Failure;
 use crate::member::{Directories, Log, Member, check_store, replay, verified};

@@ -542,7 +542,7 @@ fn the_state_machine_is_pure(source: &Source) -> Vec<String> {
         "src/engine/directory.rs",
         "src/engine/map.rs",
         "src/engine/transfer.rs",
-        "src/store/storage/downgrade.rs",
+        "src/store/tree/downgrade.rs",
         "src/store/tree/import.rs",
         "src/store/tree/map.rs",
     ]

@@ -17,16 +17,16 @@ fn a_checkpoint_with_users_has_another_format() {
     let mut feed = Feed::new();
     ok(feed.apply(&Command::Put(put("a", "1"))));
     let store = feed.reopen(&disk);
-    assert_eq!((store.view().tree_format(), store.auth().revision()), (Format::V1, 1));
+    assert_eq!((Format::of(&store.view()), store.auth().revision()), (Format::V1, 1));
 
     feed.manage(&[add_role("r")]);
     let store = feed.reopen(&disk);
-    assert_eq!((store.view().tree_format(), store.auth()), (Format::V2, feed.store.auth()));
+    assert_eq!((Format::of(&store.view()), store.auth()), (Format::V2, feed.store.auth()));
 
     // An older release would have ignored the users, so it must not read this.
     feed.manage(&[delete_role("r"), add_user("root"), grant_role("root", "root"), enable()]);
     let mut store = feed.reopen(&disk);
-    assert_eq!((store.view().tree_format(), store.auth()), (Format::V2, feed.store.auth()));
+    assert_eq!((Format::of(&store.view()), store.auth()), (Format::V2, feed.store.auth()));
     assert!(store.publish().auth().is_enabled());
     assert_eq!(store.check(), []);
 }

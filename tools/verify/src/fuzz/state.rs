@@ -5,6 +5,7 @@
 
 use futures_lite::future::block_on;
 use urd_base::ids::Index;
+use urd_base::version::FIRST;
 use urd_store::Store;
 use urd_store::storage::{Failure, Import, Stream};
 use urd_wal::disk::memory::MemoryDisk;
@@ -44,7 +45,7 @@ pub fn target() -> FileTarget<Set> {
 
 fn send(store: &Store) -> Set {
     let view = store.view();
-    let export = block_on(Stream::of_tree(&MemoryDisk::new(BLOCK), &view, 0));
+    let export = block_on(Stream::for_version(&MemoryDisk::new(BLOCK), &view, FIRST, 0));
     let mut export = export.expect("a disk that works");
     let mut chunks = Vec::new();
     while let Some(chunk) = export.next_chunk().expect("a sound tree") {

@@ -397,12 +397,10 @@ impl Process {
         let disk = self.disk.clone();
         let view = view.clone();
         let chunk_bytes = if self.sites.acts(Site::SmallPieces) { PAGE_BYTES } else { usize::MAX };
-        let has_files = self.member.settings().understands.has(Feature::FileSnapshots);
+        let version = self.member.settings().understands;
         let future = Box::pin(async move {
-            let stream = match has_files {
-                true => Stream::of(&view),
-                false => Stream::of_tree(&MemoryDisk::new(512), &view, 0).await.ok()?,
-            };
+            let stream =
+                Stream::for_version(&MemoryDisk::new(512), &view, version, 0).await.ok()?;
             let mut stream = stream.in_chunks_of(chunk_bytes);
             let next = async || stream.next_chunk();
             let received = snapshots::receive(disk, message, next, async || {}).await;

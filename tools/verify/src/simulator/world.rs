@@ -25,7 +25,6 @@ use urd_store::View;
 use urd_store::auth::Change;
 use urd_store::lease::LeaseChange;
 use urd_store::members::Members;
-use urd_store::tree::Format;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::job::{Job, wait};
@@ -227,7 +226,7 @@ impl World for SimulatedWorld {
         }));
     }
 
-    fn prepare_checkpoint(&self, _: Format) -> impl Future<Output = ()> + 'static {
+    fn prepare_checkpoint(&self, _: &View) -> impl Future<Output = ()> + 'static {
         wait(0)
     }
 

@@ -1,0 +1,48 @@
+//! Opens the store's directory, of this release or an earlier one.
+
+use urd_engine::{Engine, Failure};
+use urd_wal::disk::{Disk, ReadDisk};
+
+use crate::tree::{self, CheckpointFile};
+use crate::view::View;
+
+/// Bytes that one step of converting an earlier release's data buffers in memory, before they can be written to disk.
+pub(super) const STEP_BYTES: u64 = 128 << 20;
+
+/// Opens the store's directory for writing. An earlier release's data are converted first, if `free_bytes` are enough.
+pub async fn open<D: Disk>(disk: &D, free_bytes: u64) -> Result<Engine, Failure> {
+    open_in_steps(disk, free_bytes, STEP_BYTES).await
+}
+
+/// Opens the store's directory as [`open`] does. A conversion buffers about `step_bytes` at a time.
+pub async fn open_in_steps<D: Disk>(
+    disk: &D,
+    free_bytes: u64,
+    step_bytes: u64,
+) -> Result<Engine, Failure> {
+    if tree::is_in(disk).await? {
+        return tree::convert_directory(disk, free_bytes, step_bytes).await;
+    }
+    urd_engine::open(disk).await
+}
+
+/// Opens the store's directory read-only. An earlier release's data are converted in memory, and may add to `warnings`.
+pub async fn read<D: ReadDisk>(disk: &D, warnings: &mut Vec<String>) -> Result<Engine, Failure> {
+    if tree::is_in(disk).await? {
+        return tree::read_directory(disk, warnings, STEP_BYTES).await;
+    }
+    urd_engine::read(disk).await
+}
+
+/// Reads `name`, a copy of a checkpoint file, without any other file. Fails if it has data, and they are damaged.
+pub async fn read_checkpoint_file<D: ReadDisk>(
+    disk: &D,
+    name: &str,
+) -> Result<CheckpointFile, Failure> {
+    tree::read_file(disk, name, STEP_BYTES).await
+}
+
+/// Replaces the engine's files by the data of `view` in the format of release 0.1.0. A crash leaves one of the two intact.
+pub async fn downgrade<D: Disk>(disk: &D, view: &View) -> Result<(), Failure> {
+    tree::downgrade(disk, view).await
+}

@@ -1,0 +1,73 @@
+//! Makes the stream of a snapshot, for a member of this release or an earlier one.
+
+use bytes::Bytes;
+use urd_base::version::{Feature, Version};
+use urd_engine::Failure;
+use urd_wal::disk::Disk;
+
+use crate::tree;
+use crate::view::View;
+
+/// Produces the chunks of a snapshot for another member.
+pub struct Stream(Exporter);
+
+enum Exporter {
+    Files(Box<urd_engine::Export>),
+    Tree(Box<tree::Export>),
+}
+
+impl Stream {
+    /// A snapshot in the format of this release.
+    pub fn of(view: &View) -> Self {
+        Self(Exporter::Files(Box::new(view.export())))
+    }
+
+    /// Whether a snapshot for a member that understands `version` must be converted first, which reads and writes all data.
+    pub fn needs_conversion(version: Version) -> bool {
+        !version.has(Feature::FileSnapshots)
+    }
+
+    /// A snapshot for a member that understands `version`. A conversion writes a temporary file to `disk`, and unlinks it.
+    /// `number` is part of the file's name, so concurrent calls need different numbers.
+    pub async fn for_version<D: Disk>(
+        disk: &D,
+        view: &View,
+        version: Version,
+        number: u64,
+    ) -> Result<Self, Failure> {
+        if !Self::needs_conversion(version) {
+            return Ok(Self::of(view));
+        }
+        Ok(Self(Exporter::Tree(Box::new(tree::export(disk, view, number).await?))))
+    }
+
+    /// Lowers the size of the chunks in which the snapshot is sent to about `bytes`.
+    #[must_use]
+    pub fn in_chunks_of(self, bytes: usize) -> Self {
+        Self(match self.0 {
+            Exporter::Files(export) => Exporter::Files(Box::new(export.in_chunks_of(bytes))),
+            Exporter::Tree(export) => Exporter::Tree(Box::new(export.in_chunks_of(bytes))),
+        })
+    }
+
+    /// The fraction of the snapshot that has been sent, 0 to 1.
+    pub fn progress(&self) -> f64 {
+        match &self.0 {
+            Exporter::Files(export) => export.progress(),
+            Exporter::Tree(export) => export.progress(),
+        }
+    }
+
+    /// The snapshot's next chunk, or `None` after the last one. This method may wait for the disk, so do not call it on a shard.
+    ///
+    /// # Errors
+    /// A file of this member is damaged.
+    pub fn next_chunk(&mut self) -> Result<Option<Bytes>, String> {
+        match &mut self.0 {
+            Exporter::Files(export) => {
+                Ok(export.next_chunk().map_err(|it| it.to_string())?.map(Bytes::from))
+            }
+            Exporter::Tree(export) => export.next_chunk().map_err(|damage| damage.to_string()),
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! Tells a directory with a tree from one with the engine's files. The tree and the engine's manifest have the same name, and
+//! begin with the same magic bytes and a format number.
+
+use urd_engine::{CHECKPOINT_FILE, Failure};
+use urd_wal::disk::ReadDisk;
+
+use super::file::{Format, MAGIC, META_PAGES};
+use super::layout::PAGE_BYTES;
+
+/// The last bytes of a file, in which the engine's trailer is.
+const END_BYTES: u64 = 64;
+
+/// Whether the checkpoint file in `disk` is a tree, which the engine does not read.
+pub(crate) async fn is_in<D: ReadDisk>(disk: &D) -> Result<bool, Failure> {
+    let io = Failure::of(disk, "read", CHECKPOINT_FILE);
+    let listed = disk.list().await.map_err(&io)?;
+    let Some(file) = listed.iter().find(|file| file.name == CHECKPOINT_FILE && file.bytes > 0)
+    else {
+        return Ok(false);
+    };
+    let beginning = disk
+        .map(CHECKPOINT_FILE, 0..file.bytes.min(META_PAGES * PAGE_BYTES as u64))
+        .map_err(&io)?;
+    // A tree begins with two meta pages. Check both, since one may be empty or torn.
+    let pages: Vec<&[u8]> = beginning.as_ref().chunks(PAGE_BYTES).collect();
+    let is_old = |page: &&[u8]| format_number(page).is_some_and(|it| it <= Format::NEWEST as u32);
+    let has_files = listed.iter().any(|file| urd_engine::is_data_file(&file.name));
+    // A file that ends with the engine's trailer is a manifest, even if damage makes its format number look like a tree's.
+    // Mistaking it for a tree would delete the data files that it lists.
+    let last =
+        disk.map(CHECKPOINT_FILE, file.bytes.saturating_sub(END_BYTES)..file.bytes).map_err(&io)?;
+    if has_files && urd_engine::has_trailer(last.as_ref()) {
+        return Ok(false);
+    }
+    let is_later = pages.first().and_then(|page| format_number(page)) > Some(Format::NEWEST as u32);
+    Ok(pages.iter().any(is_old) || !is_later && !has_files)
+}
+
+/// The format number at the beginning of `page`. `None` without the magic bytes.
+fn format_number(page: &[u8]) -> Option<u32> {
+    let number = page.strip_prefix(&MAGIC)?.first_chunk()?;
+    Some(u32::from_le_bytes(*number))
+}

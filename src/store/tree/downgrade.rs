@@ -1,0 +1,68 @@
+//! Makes a tree from a view: for going back to an earlier release, and as a snapshot for a member that runs one.
+
+use std::io;
+
+use urd_engine::Failure;
+use urd_wal::disk::{Disk, File};
+
+use super::export::Export;
+use super::records::build_tree;
+use super::upgrade::open_written;
+use crate::view::View;
+
+/// Replaces the engine's files by an earlier release's B+tree with the data of `view`. A crash leaves one of the two intact.
+pub(crate) async fn downgrade<D: Disk>(disk: &D, view: &View) -> Result<(), Failure> {
+    const DRAFT: &str = "checkpoint.tree";
+    write_tree(disk, view, DRAFT).await?;
+    urd_engine::replace(disk, DRAFT).await
+}
+
+/// Writes `view` to the file `name` as an earlier release's B+tree, and syncs it. After an error the file is removed.
+async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), Failure> {
+    urd_engine::remove(disk, name).await?;
+    let write = async {
+        let file = disk.open_cached(name).await?;
+        match disk.file_path(name) {
+            Some(path) => {
+                let view = view.clone();
+                disk.compute(move || write_file(&view, &path)).await?;
+            }
+            None => {
+                let mut pieces = Vec::new();
+                let keep = |offset, piece| {
+                    pieces.push((offset, piece));
+                    io::Result::Ok(())
+                };
+                build_tree(view, keep)?;
+                file.write_pieces(pieces.into_iter(), usize::MAX)
+                    .await
+                    .map_err(|(_, error)| error)?;
+            }
+        }
+        file.sync().await?;
+        file.close().await
+    };
+    let written = write.await.map_err(Failure::of(disk, "write", name));
+    if written.is_err() {
+        urd_engine::remove(disk, name).await.ok();
+    }
+    written
+}
+
+fn write_file(view: &View, path: &std::path::Path) -> io::Result<()> {
+    let file = std::fs::File::options().write(true).open(path)?;
+    build_tree(view, |offset, piece| {
+        std::os::unix::fs::FileExt::write_all_at(&file, &piece, offset)?;
+        // Sync after each piece of the tree: a write to the raft log would otherwise wait for all of the tree's dirty pages.
+        file.sync_data()
+    })
+}
+
+/// The stream of a tree with the data of `view`. Builds the tree in a temporary file, whose name has `number`, and unlinks it.
+pub(crate) async fn export<D: Disk>(disk: &D, view: &View, number: u64) -> Result<Export, Failure> {
+    let name = format!("checkpoint.outgoing-{number:x}");
+    write_tree(disk, view, &name).await?;
+    let tree = open_written(disk, &name).await;
+    urd_engine::remove(disk, &name).await?;
+    Ok(Export::new(tree?))
+}

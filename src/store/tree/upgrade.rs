@@ -1,0 +1,135 @@
+//! Converts a tree into files of the engine.
+
+use std::io;
+
+use urd_engine::{CHECKPOINT_FILE, Damage, Engine, Failure, Incoming};
+use urd_wal::disk::{Disk, ReadDisk};
+
+use super::open::{Tree, open};
+use super::records::FromTree;
+
+const MEGABYTE: u64 = 1_000_000;
+
+/// Replaces the tree in `disk` by files of the engine, if `free_bytes` are enough, and opens them.
+pub(crate) async fn convert_directory<D: Disk>(
+    disk: &D,
+    free_bytes: u64,
+    step_bytes: u64,
+) -> Result<Engine, Failure> {
+    // Remove the engine files that an interrupted conversion from or to a tree may have left.
+    urd_engine::remove_files(disk).await?;
+    let mut warnings = Vec::new();
+    let tree = open(disk, CHECKPOINT_FILE, &mut warnings).await?;
+    for warning in &warnings {
+        tracing::warn!("{warning}");
+    }
+    let Some(tree) = tree else {
+        urd_engine::remove(disk, CHECKPOINT_FILE).await?;
+        return urd_engine::open(disk).await;
+    };
+    convert(disk, tree, free_bytes, step_bytes).await?.install().await
+}
+
+/// Converts the tree in `disk` in memory. May add to `warnings`.
+pub(crate) async fn read_directory<D: ReadDisk>(
+    disk: &D,
+    warnings: &mut Vec<String>,
+    step_bytes: u64,
+) -> Result<Engine, Failure> {
+    match open(disk, CHECKPOINT_FILE, warnings).await? {
+        Some(tree) => in_memory(tree, step_bytes),
+        None => Ok(Engine::new()),
+    }
+}
+
+/// What a copy of a checkpoint file has without the other files of its directory.
+pub enum CheckpointFile {
+    /// The file is of an earlier release, and has all data.
+    Whole(Box<Engine>),
+    /// The file only lists other files.
+    List,
+    /// The file cannot be opened as a checkpoint.
+    Unknown,
+}
+
+/// Converts the file `name` in memory, if it is a tree. Fails if that tree is damaged.
+pub(crate) async fn read_file<D: ReadDisk>(
+    disk: &D,
+    name: &str,
+    step_bytes: u64,
+) -> Result<CheckpointFile, Failure> {
+    Ok(match open(disk, name, &mut Vec::new()).await {
+        Ok(Some(tree)) => CheckpointFile::Whole(Box::new(in_memory(tree, step_bytes)?)),
+        Err(Failure::Newer { .. }) => CheckpointFile::List,
+        Ok(None) | Err(_) => CheckpointFile::Unknown,
+    })
+}
+
+/// Converts a tree into an engine, without writing a file.
+fn in_memory(tree: Tree, step_bytes: u64) -> Result<Engine, Failure> {
+    let mut source = verified(tree)?;
+    let mut engine = Engine::new();
+    while !source.step(&mut engine, step_bytes)? {}
+    engine.publish();
+    Ok(engine)
+}
+
+/// Opens a tree that this process has just written.
+pub(super) async fn open_written<D: Disk>(disk: &D, name: &str) -> Result<Tree, Failure> {
+    open(disk, name, &mut Vec::new()).await?.ok_or_else(|| {
+        Damage::at(&disk.path(name), 0, "the meta page that was just written is not valid").into()
+    })
+}
+
+fn verified(tree: Tree) -> Result<FromTree, Failure> {
+    tree.verify().map_err(|damage| tree.failure(&damage))?;
+    FromTree::new(tree)
+}
+
+/// Converts an earlier release's B+tree into engine files, beside the existing files. After an error the new ones are removed.
+pub(super) async fn convert<D: Disk>(
+    disk: &D,
+    tree: Tree,
+    free_bytes: u64,
+    step_bytes: u64,
+) -> Result<Incoming<D>, Failure> {
+    tracing::info!(
+        bytes = tree.bytes(),
+        "verifying the data of an earlier release, to convert them"
+    );
+    let measure = move || verified(tree).map(|source| (source.bytes_needed(), source));
+    let (needed, source) = disk.compute(measure).await?;
+    if needed > free_bytes {
+        let needed = needed.div_ceil(MEGABYTE);
+        let free = free_bytes / MEGABYTE;
+        let text = format!(
+            "that needs up to {needed} MB, and {free} MB are free. Free some space, or enlarge the volume. Nothing was changed"
+        );
+        let source = io::Error::new(io::ErrorKind::StorageFull, text);
+        return Err(Failure::of(disk, "convert", CHECKPOINT_FILE)(source));
+    }
+    tracing::info!(needed_bytes = needed, "converting the data of an earlier release");
+    Incoming::build(disk, async |engine| copy(disk, source, engine, step_bytes).await).await
+}
+
+async fn copy<D: Disk>(
+    disk: &D,
+    mut source: FromTree,
+    mut engine: Engine,
+    step_bytes: u64,
+) -> Result<Engine, Failure> {
+    loop {
+        let step =
+            move || source.step(&mut engine, step_bytes).map(|is_done| (is_done, source, engine));
+        let is_done;
+        (is_done, source, engine) = disk.compute(step).await?;
+        tracing::info!(
+            percent = if is_done { 100 } else { (source.progress() * 100.0) as u8 },
+            "converting"
+        );
+        if is_done {
+            return Ok(engine);
+        }
+        engine.relieve(disk).await?;
+    }
+}
