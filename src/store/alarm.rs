@@ -50,7 +50,10 @@ impl Raised {
         if changes && self.has(AlarmType::Corrupt) {
             return Some(Rejected::Corrupt);
         }
-        (self.has(AlarmType::Nospace) && grows(command)).then_some(Rejected::NoSpace)
+        if self.has(AlarmType::Nospace) && grows(command) {
+            return Some(Rejected::NoSpace);
+        }
+        None
     }
 }
 

@@ -12,7 +12,7 @@
 //!
 //! The time is proportional to the data. Tests end with this check, and tools can run it.
 
-use urd_base::ids::{LeaseId, Revision};
+use urd_base::ids::LeaseId;
 
 use super::auth::{self, Auth};
 use super::change_id::ChangeId;
@@ -21,7 +21,7 @@ use super::keys;
 use super::lease::{self, Lease};
 use super::members::Members;
 use super::meta::Meta;
-use super::record::{self, Live};
+use super::record::{self, Live, Record};
 use super::view::View;
 use super::{mirror, v2};
 
@@ -112,7 +112,9 @@ impl Check<'_> {
         let snapshot = self.view.snapshot();
         match Members::read(snapshot) {
             Some(members) if members == *self.view.members() => {
-                members.faults(snapshot).into_iter().for_each(|fault| self.fault(fault));
+                for fault in members.faults(snapshot) {
+                    self.fault(fault);
+                }
             }
             stored => {
                 self.fault(format!(
@@ -127,7 +129,9 @@ impl Check<'_> {
     fn auth(&mut self) {
         match Auth::read(self.view.snapshot()) {
             Some(auth) if auth == **self.view.auth() => {
-                auth.faults().into_iter().for_each(|fault| self.fault(fault));
+                for fault in auth.faults() {
+                    self.fault(fault);
+                }
             }
             stored => {
                 self.fault(format!("the view has {:?}, its tables {stored:?}", self.view.auth()));
@@ -146,21 +150,27 @@ impl Check<'_> {
     /// Checks that each key's `version` and `create_revision` are consistent across its history, and checks live keys' leases.
     fn versions(&mut self) {
         let reader = self.view.snapshot();
-        // The previously visited key version: `(key, Some((create_revision, version)))`, or `(key, None)` for a deletion.
-        let mut newer = None;
+        // The key version that was visited last: its key, and its record unless it is a deletion.
+        let mut newer: Option<(&[u8], Option<Record<'_>>)> = None;
         for entry in reader.versions(&[]) {
             let name = || format!("{} at revision {}", entry.key.escape_ascii(), entry.id.revision);
             let record = Live::of_entry(reader, entry).map(|live| live.record);
-            let numbers = record.map(|record| (record.create_revision, record.version));
-            match (newer.replace((entry.key, numbers)).filter(|(key, _)| *key == entry.key), record)
-            {
-                (Some((_, Some(newer))), _) => self.sequence(name, numbers, newer),
-                (None, Some(record)) if record.lease != 0 => {
-                    self.leased += 1;
-                    self.attached(&name(), LeaseId(record.lease), entry.key);
+            match newer {
+                Some((key, newer)) if key == entry.key => {
+                    if let Some(newer) = newer {
+                        self.sequence(name, record, newer);
+                    }
                 }
-                _ => {}
+                _ => {
+                    if let Some(record) = record
+                        && record.lease != 0
+                    {
+                        self.leased += 1;
+                        self.attached(&name(), LeaseId(record.lease), entry.key);
+                    }
+                }
             }
+            newer = Some((entry.key, record));
         }
     }
 
@@ -187,18 +197,23 @@ impl Check<'_> {
         }
     }
 
-    /// Reports a fault unless a key's `(create_revision, version)` in `newer` may follow `older`, where `None` is a tombstone.
+    /// Reports a fault unless the create revision and version of `newer` may follow those of `older`. `None` is a tombstone.
     fn sequence(
         &mut self,
         name: impl Fn() -> String,
-        older: Option<(Revision, i64)>,
-        newer: (Revision, i64),
+        older: Option<Record<'_>>,
+        newer: Record<'_>,
     ) {
         let follows = match older {
-            None => newer.1 == 1,
-            Some((created, version)) => newer == (created, version + 1),
+            None => newer.version == 1,
+            Some(older) => {
+                newer.create_revision == older.create_revision && newer.version == older.version + 1
+            }
         };
         if !follows {
+            let numbers = |record: Record<'_>| (record.create_revision, record.version);
+            let older = older.map(numbers);
+            let newer = numbers(newer);
             self.fault(format!("{} is {older:?}, the version after it {newer:?}", name()));
         }
     }

@@ -343,7 +343,10 @@ impl Command {
             }
             Kind::Mirror => {
                 let request = mirror::MirrorRequest::decode(message)?;
-                return Ok(request.step.is_some().then_some(Self::Mirror(request)));
+                if request.step.is_none() {
+                    return Ok(None);
+                }
+                Self::Mirror(request)
             }
         }))
     }
@@ -568,7 +571,9 @@ impl Batch {
         Self::for_each_request(entry, |command, _| {
             is_readable = is_readable && command.all_values(|value| value.is_readable());
             requests += 1;
-            changes += usize::from(command.is_conf_change());
+            if command.is_conf_change() {
+                changes += 1;
+            }
         })?;
         if is_readable { Ok((requests, changes)) } else { Err(DecodeError::Value) }
     }

@@ -48,7 +48,7 @@ pub fn txn(request: &TxnRequest) -> Option<TxnRequest> {
         saves |= value.is_some();
         put.value = value.unwrap_or_else(|| marked(&put.value));
     });
-    saves.then_some(request)
+    if saves { Some(request) } else { None }
 }
 
 /// Compresses a value, and prefixes the byte that marks it as zstd. `None` if that saves too little, or if the value is longer
@@ -59,7 +59,10 @@ fn compressed(value: &[u8], budget: &mut usize) -> Option<Bytes> {
     }
     *budget -= value.len();
     let mut marked = vec![Form::Zstd as u8];
-    compress(value, &mut marked).then(|| marked.into())
+    if !compress(value, &mut marked) {
+        return None;
+    }
+    Some(marked.into())
 }
 
 /// Appends the compressed value to `out`. False if the value is to stay plain: it is short, or shrinks too little or too much.

@@ -77,7 +77,10 @@ fn new_compressor(encoder: &'static EncoderDictionary<'static>) -> io::Result<Co
 /// The uncompressed length that a zstd frame declares. `None` if the header is invalid or the length exceeds `REQUEST_BYTES_MAX`.
 pub(super) fn value_len(frame: &[u8]) -> Option<usize> {
     let bytes = usize::try_from(get_frame_content_size(frame).ok()??).ok()?;
-    (bytes <= limits::REQUEST_BYTES_MAX).then_some(bytes)
+    if bytes > limits::REQUEST_BYTES_MAX {
+        return None;
+    }
+    Some(bytes)
 }
 
 /// Whether `bytes` is exactly one zstd frame with a valid uncompressed length. Does not decompress it.

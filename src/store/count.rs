@@ -104,7 +104,9 @@ impl Counter {
 
     /// Adds one to the count for a key that the range scan has visited. Does nothing if the count is computed without the scan.
     pub(super) fn add_walked(&mut self) {
-        self.keys += u64::from(self.is_walked);
+        if self.is_walked {
+            self.keys += 1;
+        }
     }
 
     /// Returns a range response's `count`, once its key-values are read. `None` if `budget` ran out first: call it again.

@@ -75,7 +75,8 @@ impl Drafting {
     ) -> Operation {
         let is_newest = request.revision <= 0;
         let until = if is_newest { newest } else { ChangeId::last_of(Revision(request.revision)) };
-        self.end_operation(Some(request.clone()), until);
+        self.defer_read(request.clone(), until);
+        self.end_operation();
         spend(work, work::OPERATION);
         Operation::ResponseRange(RangeResponse {
             header: header(newest.main),
@@ -92,8 +93,13 @@ impl Drafting {
     ) -> PutResponse {
         let before = writer.last_change();
         let has_previous = writer.put(request, work);
-        let previous = || RangeRequest { key: request.key.clone(), ..RangeRequest::default() };
-        self.end_operation((request.prev_kv && has_previous).then(previous), before);
+        if request.prev_kv && has_previous {
+            self.defer_read(
+                RangeRequest { key: request.key.clone(), ..RangeRequest::default() },
+                before,
+            );
+        }
+        self.end_operation();
         PutResponse { header: header(writer.revision()), prev_kv: None }
     }
 
@@ -109,21 +115,23 @@ impl Drafting {
         ready!(writer.delete_range(request, work));
         self.before_deletion = None;
         let deleted = i64::from(writer.changes() - changes);
-        let previous = || {
+        if request.prev_kv && deleted > 0 {
             let key = request.key.clone();
             let range_end = request.range_end.clone();
-            RangeRequest { key, range_end, ..RangeRequest::default() }
-        };
-        self.end_operation((request.prev_kv && deleted > 0).then(previous), before);
+            self.defer_read(RangeRequest { key, range_end, ..RangeRequest::default() }, before);
+        }
+        self.end_operation();
         let header = header(writer.revision());
         Poll::Ready(DeleteRangeResponse { header, deleted, prev_kvs: Vec::new() })
     }
 
-    fn end_operation(&mut self, read: Option<RangeRequest>, until: ChangeId) {
+    /// Records that the current operation's response needs the key-values of `request`, as they were after the change `until`.
+    fn defer_read(&mut self, request: RangeRequest, until: ChangeId) {
+        self.reads.push(DeferredRead { operation: self.operations, request, until });
+    }
+
+    fn end_operation(&mut self) {
         debug_assert!(self.before_deletion.is_none(), "invariant: a paused deletion ends first");
-        if let Some(request) = read {
-            self.reads.push(DeferredRead { operation: self.operations, request, until });
-        }
         self.operations += 1;
     }
 

@@ -116,10 +116,13 @@ impl HashScan {
         let view = self.view.clone();
         if self.replaced.is_none() {
             let kept = self.find_kept(&view, &mut budget_bytes)?;
-            let [compacted, kept] = [self.compacted, kept].map(|it| it.0.max(0).cast_unsigned());
-            self.replaced = Some(Replaced::new(compacted, kept));
+            let unsigned = |revision: Revision| revision.0.max(0).cast_unsigned();
+            self.replaced = Some(Replaced::new(unsigned(self.compacted), unsigned(kept)));
         }
-        self.hash_slice(&view, budget_bytes).then_some(HashKv {
+        if !self.hash_slice(&view, budget_bytes) {
+            return None;
+        }
+        Some(HashKv {
             hash: self.hash,
             compact_revision: self.compacted.0,
             revision: self.revision.0,
@@ -139,7 +142,7 @@ impl HashScan {
             kept = self.revision;
             ControlFlow::Break(())
         });
-        (progress == Progress::Done).then_some(kept)
+        if progress == Progress::Done { Some(kept) } else { None }
     }
 
     /// Hashes changes until `budget` is spent. True if the hash is complete.
@@ -210,12 +213,14 @@ impl TreeHash {
         let Self { view, hash, next, next_change } = self;
         // Adds `parts` to the hash. Returns false, and adds nothing, once the budget is spent.
         let mut add = |parts: &[&[u8]]| {
-            let has_budget = budget_bytes > 0;
-            for part in parts.iter().filter(|_| has_budget) {
+            if budget_bytes == 0 {
+                return false;
+            }
+            for part in parts {
                 *hash = crc32c_append(*hash, part);
                 budget_bytes = budget_bytes.saturating_sub(part.len() + CHANGE_COST_BYTES / 2);
             }
-            has_budget
+            true
         };
         if let Some(from) = next.take() {
             for (key, value) in view.snapshot().cursor_at(&from) {

@@ -226,5 +226,8 @@ pub(super) fn attached_key(key: &[u8]) -> Option<(LeaseId, &[u8])> {
 fn lease_and_rest(key: &[u8], table: u8) -> Option<(LeaseId, &[u8])> {
     let (head, rest) = key.split_first_chunk::<LEASE_KEY_BYTES>()?;
     let [found, id @ ..] = head;
-    (*found == table).then_some((LeaseId(i64::from_be_bytes(*id) ^ i64::MIN), rest))
+    if *found != table {
+        return None;
+    }
+    Some((LeaseId(i64::from_be_bytes(*id) ^ i64::MIN), rest))
 }

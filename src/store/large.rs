@@ -163,7 +163,9 @@ impl Layout {
             Operation::ResponseTxn(mut response) => {
                 let operations = std::mem::take(&mut response.responses);
                 self.message.push_bytes(response.encode_to_vec().into());
-                operations.into_iter().for_each(|op| self.add_to_txn(op.response));
+                for op in operations {
+                    self.add_to_txn(op.response);
+                }
             }
         }
     }

@@ -165,7 +165,9 @@ impl View {
         let mut held = Vec::new();
         if let Some(hold) = self.hold() {
             self.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
-                held.extend(hold.covers(lease.granted).then_some(id.0));
+                if hold.covers(lease.granted) {
+                    held.push(id.0);
+                }
             });
         }
         held

@@ -142,14 +142,16 @@ impl Contents {
             let change = change.map_err(Refused::Other)?;
             let refused = |reason| Refused::Change { revision: change.revision, reason };
             let at = change_id(&change).map_err(refused)?;
-            if last.replace(at) >= Some(at) {
+            if last >= Some(at) {
                 return Err(refused(OUT_OF_ORDER));
             }
-            match change.put.is_some_and(|put| put.lease != 0 && !self.leases.contains(&put.lease))
-            {
-                true => orphans.insert(change.key, at),
-                false => orphans.remove(change.key),
-            };
+            last = Some(at);
+            let lease = change.put.map_or(0, |put| put.lease);
+            if lease == 0 || self.leases.contains(&lease) {
+                orphans.remove(change.key);
+            } else {
+                orphans.insert(change.key, at);
+            }
         }
         Ok(Orphans(orphans.into_values().collect()))
     }
@@ -234,13 +236,15 @@ impl Loader {
                 orphans.0.insert(newest.expect("invariant: an attached key is live").id.into());
             }
         }
-        (orphans.0.len() > self.orphans.0.len()).then_some(orphans)
+        if orphans.0.len() > self.orphans.0.len() { Some(orphans) } else { None }
     }
 
     /// Adds the smaller tables. `contents` must have the lease of each live key that is no known orphan.
     pub fn finish(self, contents: &Contents, position: &Position) -> Result<Store, Fault> {
         let mut engine = self.engine;
-        contents.records.iter().for_each(|(key, record)| engine.insert(key, record));
+        for (key, record) in &contents.records {
+            engine.insert(key, record);
+        }
         let meta = Meta {
             applied: position.index,
             term: position.term,
@@ -258,8 +262,9 @@ impl Loader {
 fn change_id(change: &Change<'_>) -> Result<ChangeId, &'static str> {
     let (main, sub) = change.revision;
     let is_revision = |number: i64| u64::try_from(number).is_ok_and(|it| it <= RECEIVED_NUMBER_MAX);
-    let (true, Ok(sub)) = (is_revision(main), u32::try_from(sub)) else {
-        return Err("revision out of range");
+    let sub = match u32::try_from(sub) {
+        Ok(sub) if is_revision(main) => sub,
+        _ => return Err("revision out of range"),
     };
     if change.key.is_empty() {
         return Err("the key is empty");

@@ -70,7 +70,7 @@ impl Meta {
             compacted: Revision(i64::from_be_bytes(compacted)),
             finished_compaction: Revision(i64::from_be_bytes(finished_compaction)),
         };
-        meta.is_sound().then_some(meta)
+        if meta.is_sound() { Some(meta) } else { None }
     }
 
     /// The revision that a request for `revision` reads; 0 or less means the newest.

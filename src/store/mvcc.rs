@@ -97,16 +97,18 @@ impl<'a> Writer<'a> {
         let (create_revision, version) =
             previous.map_or((at.main, 1), |it| (it.create_revision, it.version + 1));
         // With `ignore_value` the old value is copied, because it borrows from the engine that is about to be written.
-        let kept = previous
-            .filter(|_| request.ignore_value)
-            .map(|it| (it.value.form(), it.value.stored_bytes().to_vec()));
-        let value = kept
-            .as_ref()
-            .map_or(self.values.of(request), |(form, bytes)| Value::stored(*form, bytes));
+        let kept;
+        let value = match previous {
+            Some(previous) if request.ignore_value => {
+                kept = previous.value.stored_bytes().to_vec();
+                Value::stored(previous.value.form(), &kept)
+            }
+            _ => self.values.of(request),
+        };
         spend(work, work::OPERATION + request.key.len() + value.stored_bytes().len());
         let existed = previous.is_some();
         let record = Record { create_revision, version, lease, value };
-        self.write((place, lease_before), at, &request.key, Some(&record));
+        self.write(place, lease_before, at, &request.key, Some(&record));
         existed
     }
 
@@ -114,7 +116,8 @@ impl<'a> Writer<'a> {
     /// missing. `at` must be later than all stored changes. Without a record, the change is a deletion.
     pub(super) fn copy(&mut self, at: ChangeId, key: &[u8], record: Option<&Record<'_>>) {
         let (place, previous) = self.place(key);
-        self.write((place, previous.map_or(0, |previous| previous.lease)), at, key, record);
+        let lease_before = previous.map_or(0, |previous| previous.lease);
+        self.write(place, lease_before, at, key, record);
     }
 
     /// Looks up a key. Returns the index position at which to insert its next change, and its newest version if the key exists.
@@ -128,7 +131,8 @@ impl<'a> Writer<'a> {
     #[inline]
     fn write(
         &mut self,
-        (place, lease_before): (InsertionPoint, i64),
+        place: InsertionPoint,
+        lease_before: i64,
         at: ChangeId,
         key: &[u8],
         record: Option<&Record<'_>>,
@@ -202,7 +206,7 @@ impl<'a> Writer<'a> {
             let at = self.next_change();
             let (place, previous) = self.place(key);
             let lease = previous.expect("invariant: a key that was found is live").lease;
-            self.write((place, lease), at, key, None);
+            self.write(place, lease, at, key, None);
         }
     }
 }

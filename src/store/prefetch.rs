@@ -155,7 +155,9 @@ impl Prefetch<'_> {
     fn newest(&mut self, user_key: &[u8], whole: bool) {
         if self.spend(LOOKUP_COST_BYTES) {
             let live = black_box(newest(self.view.snapshot(), user_key));
-            black_box(live.filter(|_| whole).map(|live| live.record.value.stored_bytes()));
+            if whole && let Some(live) = live {
+                black_box(live.record.value.stored_bytes());
+            }
         }
     }
 

@@ -44,21 +44,27 @@ impl<'a> Live<'a> {
     /// Decodes the key-value of an index entry; `None` for a deletion. The value is read from the history on demand.
     #[inline]
     pub(super) fn of_entry(reader: &'a Reader, entry: Entry<'a>) -> Option<Self> {
+        if !entry.is_live {
+            return None;
+        }
         let id = ChangeId::from(entry.id);
         let value = |form, mut rest: &[u8]| {
             let len = decode_varint(&mut rest).expect(SOUND) as usize;
             Value::in_history(form, len, reader, entry.id)
         };
-        let record = entry.is_live.then(|| Record::read(id, entry.payload, value).expect(SOUND))?;
+        let record = Record::read(id, entry.payload, value).expect(SOUND);
         Some(Self { key: entry.key, id, record })
     }
 
     /// Decodes the key-value that a change in the history wrote; `None` for a deletion.
     #[inline]
     pub(super) fn of_change(change: &Change<'a>) -> Option<Self> {
+        if !change.is_live {
+            return None;
+        }
         let id = ChangeId::from(change.id);
         let value = |form, _| Value::stored(form, change.value);
-        let record = change.is_live.then(|| Record::read(id, change.head, value).expect(SOUND))?;
+        let record = Record::read(id, change.head, value).expect(SOUND);
         Some(Self { key: change.key, id, record })
     }
 

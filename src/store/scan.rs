@@ -202,8 +202,10 @@ impl Scan {
         let Order::Sorted(sorted) = &mut self.order else {
             return Some(ScanEnd { more: self.more, count });
         };
-        let is_settled = sorted.settle(budget) == Progress::Done;
-        is_settled.then(|| ScanEnd { more: sorted.has_dropped(), count })
+        if sorted.settle(budget) != Progress::Done {
+            return None;
+        }
+        Some(ScanEnd { more: sorted.has_dropped(), count })
     }
 
     /// Estimated memory of the keys and values that a sorted range keeps.

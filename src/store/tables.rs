@@ -37,7 +37,8 @@ impl Table {
             Self::Leases => buffer.extend_from_slice(&keys::lease_key(key)?.0.to_be_bytes()),
             Self::Users => buffer.extend_from_slice(keys::user_key(key)?),
             Self::Roles => buffer.extend_from_slice(keys::role_key(key)?),
-            Self::V2 => buffer.extend_from_slice(keys::is_v2(key).then_some(key)?),
+            Self::V2 if keys::is_v2(key) => buffer.extend_from_slice(key),
+            Self::V2 => return None,
         }
         Some(())
     }

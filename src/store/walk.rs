@@ -32,7 +32,10 @@ pub(super) struct Bounds {
 impl Bounds {
     /// A range as in requests: without `range_end` only the key, with `\0` all keys from it on.
     pub(super) fn new(key: &[u8], range_end: &[u8]) -> Self {
-        let to = (!matches!(range_end, [] | [0])).then(|| range_end.max(key).to_vec());
+        let to = match range_end {
+            [] | [0] => None,
+            _ => Some(range_end.max(key).to_vec()),
+        };
         Self { from: key.to_vec(), to, is_one_key: range_end.is_empty() }
     }
 

@@ -173,7 +173,10 @@ impl EventField<'_> {
 fn previous<'a>(view: &'a View, change: Change<'_>, prev_kv: bool) -> Option<Live<'a>> {
     let revision = Revision(change.id.main.0 - 1);
     let is_readable = prev_kv && revision >= view.compacted() && change.stored.previous.is_some();
-    is_readable.then(|| find(view.snapshot(), change.key, ChangeId::last_of(revision)))?
+    if !is_readable {
+        return None;
+    }
+    find(view.snapshot(), change.key, ChangeId::last_of(revision))
 }
 
 /// The event that watchers get for a change.

@@ -67,7 +67,9 @@ impl FromIterator<Piece> for Catalogue {
         let mut pieces = Vec::from_iter(pieces);
         pieces.sort_unstable_by_key(order);
         let mut catalogue = Self::default();
-        pieces.into_iter().for_each(|piece| catalogue.add(piece));
+        for piece in pieces {
+            catalogue.add(piece);
+        }
         catalogue
     }
 }

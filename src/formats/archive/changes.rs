@@ -40,7 +40,8 @@ impl Window {
 /// Replays `span`, a gapless range of the archive, and calls `each` for every key change in `window`. If `each` returns `Break`,
 /// stops and returns that value. `scratch` is an empty directory with space for the restored store.
 pub async fn for_each_change<D: Disk, B>(
-    (archive, span): (&Source, &Span),
+    archive: &Source,
+    span: &Span,
     window: &Window,
     scratch: D,
     mut each: impl FnMut(Time, Version<'_>) -> ControlFlow<B>,
@@ -60,7 +61,7 @@ pub async fn for_each_change<D: Disk, B>(
     };
     let target = Target::Revision(*window.revisions.end());
     for log in &logs {
-        if !restored.apply_log((archive, log), target, &mut applied).await? {
+        if !restored.apply_log(archive, log, target, &mut applied).await? {
             break;
         }
     }

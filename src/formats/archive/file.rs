@@ -185,10 +185,15 @@ fn moment_numbers(moment: Moment, term: Term) -> [u64; 4] {
 
 /// Decodes the index, term, revision and time at offset `at`. `None` if a number is out of range.
 fn read_moment(bytes: &[u8], at: usize) -> Option<(Moment, Term)> {
-    let [index, term, revision, time] = [0, 8, 16, 24].map(|offset| number(bytes, at + offset));
-    let is_possible = index.max(term).max(revision) <= NUMBER_MAX;
+    let index = number(bytes, at);
+    let term = number(bytes, at + 8);
+    let revision = number(bytes, at + 16);
+    let time = Time(number(bytes, at + 24));
+    if index.max(term).max(revision) > NUMBER_MAX {
+        return None;
+    }
     let revision = Revision(revision.cast_signed());
-    is_possible.then_some((Moment { index: Index(index), revision, time: Time(time) }, Term(term)))
+    Some((Moment { index: Index(index), revision, time }, Term(term)))
 }
 
 /// The length of the batch after the head of a record.
@@ -199,8 +204,10 @@ pub(super) fn record_bytes(head: &[u8; RECORD_HEAD_BYTES]) -> u32 {
 /// Decodes a record from its head and its batch. `None` if it is damaged.
 pub(super) fn decode_record(head: &[u8; RECORD_HEAD_BYTES], batch: Vec<u8>) -> Option<Record> {
     let (moment, term) = read_moment(head, 8)?;
-    let is_whole = short_number(head, 4) == record_crc(head, &batch);
-    is_whole.then(|| Record { moment, term, batch: batch.into() })
+    if short_number(head, 4) != record_crc(head, &batch) {
+        return None;
+    }
+    Some(Record { moment, term, batch: batch.into() })
 }
 
 /// Encodes a log file's trailer: the record count, and the last record's index, term, revision and time.
@@ -217,5 +224,8 @@ pub(super) fn encode_end(records: u64, last: Moment, term: Term) -> [u8; END_BYT
 /// Decodes a log file's trailer: the record count, and the last record's index, term, revision and time. `None` if damaged.
 pub(super) fn decode_end(end: &[u8; END_BYTES]) -> Option<(u64, (Moment, Term))> {
     let is_whole = end[..8] == END_MAGIC && short_number(end, 48) == crc32fast::hash(&end[..48]);
-    is_whole.then(|| Some((number(end, 8), read_moment(end, 16)?)))?
+    if !is_whole {
+        return None;
+    }
+    Some((number(end, 8), read_moment(end, 16)?))
 }

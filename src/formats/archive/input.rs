@@ -28,7 +28,8 @@ pub(super) struct Reader {
 impl Reader {
     /// Checks the header of an archive file. Returns a reader of the rest, and the cluster and member ids in the header.
     pub(super) fn open(
-        (path, mut file): (PathBuf, Box<dyn Input>),
+        path: PathBuf,
+        mut file: Box<dyn Input>,
         piece: &Piece,
     ) -> Result<(Self, Owner), Error> {
         let left = file.seek(SeekFrom::End(0)).and_then(|bytes| file.rewind().map(|()| bytes));
@@ -97,10 +98,11 @@ pub(super) struct LogReader {
 impl LogReader {
     /// Checks a log file's header and trailer. Returns a reader of its entries, and the cluster and member ids in the header.
     pub(super) fn open(
-        file: (PathBuf, Box<dyn Input>),
+        path: PathBuf,
+        file: Box<dyn Input>,
         piece: &Piece,
     ) -> Result<(Self, Owner), Error> {
-        let (mut source, owner) = Reader::open(file, piece)?;
+        let (mut source, owner) = Reader::open(path, file, piece)?;
         source.consume(END_BYTES as u64)?;
         let mut end = [0; END_BYTES];
         let place = SeekFrom::End(-(END_BYTES as i64));

@@ -50,7 +50,10 @@ impl fmt::Display for Link {
 /// Hashes the encoded id of a proposal. `None` for an entry without one.
 pub(super) fn hash_proposal(id: &[u8]) -> Option<u64> {
     let (words, _) = id.as_chunks();
-    (!words.is_empty()).then(|| hash(words.iter().copied().map(u64::from_le_bytes)))
+    if words.is_empty() {
+        return None;
+    }
+    Some(hash(words.iter().copied().map(u64::from_le_bytes)))
 }
 
 /// The result is in the names of files, so it must stay the same in all releases.

@@ -211,7 +211,10 @@ impl Piece {
         let fields = || Fields(stem.split('-'));
         let piece = fields().numbered(kind).or_else(|| fields().linked(kind))?;
         // A file is opened by the name that its piece prints, so no other spelling counts.
-        (piece.first <= piece.end.index && piece.name() == name).then_some(piece)
+        if piece.first > piece.end.index || piece.name() != name {
+            return None;
+        }
+        Some(piece)
     }
 }
 
@@ -245,8 +248,10 @@ impl Fields<'_> {
         let number = self.decimal()?;
         let first = Index(self.decimal()?);
         let end = self.moment()?;
-        let is_range = kind == Kind::Log || first == end.index;
-        is_range.then_some(Piece { number, kind, first, end, ..Piece::default() })
+        if kind != Kind::Log && first != end.index {
+            return None;
+        }
+        Some(Piece { number, kind, first, end, ..Piece::default() })
     }
 
     fn linked(mut self, kind: Kind) -> Option<Piece> {
@@ -267,6 +272,9 @@ impl Fields<'_> {
             piece.descent.follows = self.short()?;
             piece.descent.since = self.time()?;
         }
-        (series.number != 0).then_some(piece)
+        if series.number == 0 {
+            return None;
+        }
+        Some(piece)
     }
 }

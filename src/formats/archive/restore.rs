@@ -81,9 +81,11 @@ fn check_newest(archive: &Source) -> Result<(), RestoreError> {
 
 fn check_lengths(archive: &Source) -> Result<(), RestoreError> {
     for piece in archive.catalogue().pieces() {
-        let checked = archive.read(piece).and_then(|file| match piece.kind {
-            Kind::Log => LogReader::open(file, piece).map(drop),
-            Kind::Base => Reader::open(file, piece).and_then(|(mut base, _)| base.skip_chunks()),
+        let checked = archive.read(piece).and_then(|(path, file)| match piece.kind {
+            Kind::Log => LogReader::open(path, file, piece).map(drop),
+            Kind::Base => {
+                Reader::open(path, file, piece).and_then(|(mut base, _)| base.skip_chunks())
+            }
         });
         match checked {
             // Skip a file that is gone: the running member has removed it as expired since the listing.
@@ -123,7 +125,7 @@ pub async fn replay<D: Disk>(
     let (base, logs) = plan(archive, target)?;
     let mut restored = Restored::of_base(archive, &base, disk).await?;
     for log in &logs {
-        if !restored.apply_log((archive, log), target, &mut |_, _| true).await? {
+        if !restored.apply_log(archive, log, target, &mut |_, _| true).await? {
             break;
         }
     }
@@ -138,7 +140,8 @@ impl<D: Disk> Restored<D> {
         base: &Piece,
         disk: D,
     ) -> Result<Self, RestoreError> {
-        let (mut reader, owner) = Reader::open(archive.read(base)?, base)?;
+        let (path, file) = archive.read(base)?;
+        let (mut reader, owner) = Reader::open(path, file, base)?;
         let mut import = Import::new(disk.clone());
         let named = |reader: &Reader, failure| match failure {
             Failure::Refused(what) => RestoreError::File(reader.damaged(what)),
@@ -159,11 +162,13 @@ impl<D: Disk> Restored<D> {
     /// once the target is reached or `goes_on` returns false.
     pub(super) async fn apply_log(
         &mut self,
-        (archive, log): (&Source, &Piece),
+        archive: &Source,
+        log: &Piece,
         target: Target,
         goes_on: &mut impl FnMut(&Store, Time) -> bool,
     ) -> Result<bool, RestoreError> {
-        let (mut reader, owner) = LogReader::open(archive.read(log)?, log)?;
+        let (path, file) = archive.read(log)?;
+        let (mut reader, owner) = LogReader::open(path, file, log)?;
         if owner != self.owner {
             return Err(reader.source.damaged("it belongs to another member than the base").into());
         }

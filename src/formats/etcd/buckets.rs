@@ -103,7 +103,11 @@ impl ChangeKey {
         let sub = i64::from_be_bytes(*sub);
         let is_deletion = mark == [Self::DELETION];
         let is_sound = *separator == Self::SEPARATOR && main >= 0 && sub >= 0;
-        (is_sound && (is_deletion || mark.is_empty())).then_some(Self { main, sub, is_deletion })
+        let is_known = is_deletion || mark.is_empty();
+        if !is_sound || !is_known {
+            return None;
+        }
+        Some(Self { main, sub, is_deletion })
     }
 
     pub fn encode(self, out: &mut Vec<u8>) {

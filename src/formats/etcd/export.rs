@@ -52,7 +52,9 @@ struct Measured {
 /// The whole snapshot of `view`, in memory.
 pub fn to_bytes(view: View) -> BytesMut {
     let mut whole = BytesMut::new();
-    Plan::new(view).into_pieces().for_each(|piece| whole.extend_from_slice(&piece));
+    for piece in Plan::new(view).into_pieces() {
+        whole.extend_from_slice(&piece);
+    }
     whole
 }
 
@@ -114,7 +116,9 @@ impl Plan {
                 true
             }),
             Source::Listed(entries) => {
-                entries.iter().for_each(|(key, value)| add(leaves, key, value.len()));
+                for (key, value) in entries {
+                    add(leaves, key, value.len());
+                }
                 true
             }
             Source::Table(table) => {
@@ -132,7 +136,9 @@ impl Plan {
                 self.next_key.is_empty()
             }
         };
-        self.next_bucket += usize::from(is_measured);
+        if is_measured {
+            self.next_bucket += 1;
+        }
         self.next_bucket == self.buckets.len()
     }
 
@@ -238,7 +244,7 @@ impl Export {
             return Some(self.ready.len().min(PIECE_BYTES_MAX));
         }
         if self.remaining == 0 {
-            return self.hash.is_some().then_some(SHA256_OUTPUT_LEN);
+            return if self.hash.is_some() { Some(SHA256_OUTPUT_LEN) } else { None };
         }
         let mut bytes = 0;
         let mut number = self.next_leaf;

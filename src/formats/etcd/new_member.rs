@@ -104,7 +104,9 @@ fn files(view: &View, raft: &RaftState, has_v2: bool, directory: &Path) -> io::R
     log.snapshot_of(position, &conf_state);
     let snapshot = Snapshot { position, data: store.into() }.encode_with(conf_state);
     create(&snap.join(snap::file_name(position)), &snapshot)?;
-    raft.tail.iter().for_each(|entry| log.entry(entry));
+    for entry in &raft.tail {
+        log.entry(entry);
+    }
     log.state(HardState { term: raft.term, vote: raft.vote, commit: position.index });
     create(&wal.join(file_name(0, 0)), &log.finish())?;
     let member = directory.join("member");

@@ -130,11 +130,12 @@ pub fn change<'a>(key: &[u8], value: &'a [u8]) -> Result<Option<Change<'a>>, Err
     if !at.is_deletion && record.mod_revision != at.main {
         return Err(refused("its value is of another revision"));
     }
-    let KeyValue { create_revision, version, lease, value, .. } = record;
+    let KeyValue { key, create_revision, version, lease, value, .. } = record;
     let create_revision = Revision(create_revision);
     let value = Value::plain(value);
-    let put = (!at.is_deletion).then_some(Record { create_revision, version, lease, value });
-    Ok(Some(Change { revision: (at.main, at.sub), key: record.key, put }))
+    let record = Record { create_revision, version, lease, value };
+    let put = if at.is_deletion { None } else { Some(record) };
+    Ok(Some(Change { revision: (at.main, at.sub), key, put }))
 }
 
 /// The database's raft index, term and revisions as etcd reads them at its start, with `bump` added to the newest revision.

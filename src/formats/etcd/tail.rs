@@ -54,7 +54,11 @@ pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Option
     }
     // With authentication, the translated entry runs as `root` in etcd: Urd's store has already checked the real caller.
     let auth = store.auth();
-    let root = auth.is_enabled().then(|| Caller { user: "root".into(), revision: auth.revision() });
+    let root = if auth.is_enabled() {
+        Some(Caller { user: "root".into(), revision: auth.revision() })
+    } else {
+        None
+    };
     let data = match &writes[..] {
         [] => Vec::new(),
         [write] => request::encode(write, root.as_ref())?,
@@ -77,7 +81,9 @@ mod tests {
         // The outer `None`: not translated. The inner one: an empty entry.
         let mut translated = |commands: &[&Command]| {
             let mut batch = BatchBuilder::default();
-            commands.iter().for_each(|command| batch.append_command(command));
+            for command in commands {
+                batch.append_command(command);
+            }
             let position = Position { index: store.applied().0 + 1, term: 3 };
             let entry = translate(&mut store, position, &Batch::decode(batch.finish()).unwrap())?;
             assert_eq!((entry.index, entry.term), (position.index, 3));

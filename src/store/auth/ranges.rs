@@ -36,7 +36,7 @@ impl End {
 
     /// The first key after the range; `None` if the range is open-ended.
     pub(super) fn first_after(&self) -> Option<&[u8]> {
-        (!self.0.is_empty()).then_some(&self.0[..])
+        if self.0.is_empty() { None } else { Some(&self.0[..]) }
     }
 }
 
@@ -77,7 +77,7 @@ impl Ranges {
     pub(super) fn end_at(&self, key: &[u8]) -> Option<&End> {
         let after = self.0.partition_point(|(start, _)| &start[..] <= key);
         let (_, end) = self.0.get(after.checked_sub(1)?)?;
-        end.is_after(key).then_some(end)
+        if end.is_after(key) { Some(end) } else { None }
     }
 
     /// Whether these permitted ranges cover a request's whole range. If `range_end` or the range is empty, only `key` is checked.

@@ -96,7 +96,10 @@ impl User {
         let authpb::User { name: found, password, roles, options } =
             authpb::User::decode(record).ok()?;
         let is_sound = !name.is_empty() && found == name && roles.is_sorted();
-        is_sound.then_some(Self {
+        if !is_sound {
+            return None;
+        }
+        Some(Self {
             name: std::str::from_utf8(name).ok()?.into(),
             password_hash: password,
             no_password: options.is_some_and(|options| options.no_password),
@@ -159,7 +162,10 @@ impl Role {
             authpb::Role::decode(record).ok()?;
         let is_sound =
             !name.is_empty() && found == name && permissions.is_sorted_by(|a, b| a.key <= b.key);
-        is_sound.then_some(Self {
+        if !is_sound {
+            return None;
+        }
+        Some(Self {
             name: std::str::from_utf8(name).ok()?.into(),
             grants: Arc::new(Grants::of(permissions.iter())),
             permissions,
@@ -303,9 +309,11 @@ impl Auth {
 
     /// Drops the cached permitted key ranges of each set of roles that contains `role`. Older views keep their caches.
     fn forget_grants(&mut self, role: &str) {
-        let combinations = self.combinations.iter_mut();
-        let concerned = combinations.filter(|it| it.roles.iter().any(|name| name == role));
-        concerned.for_each(|combination| combination.grants = Arc::default());
+        for combination in &mut self.combinations {
+            if combination.roles.iter().any(|name| name == role) {
+                combination.grants = Arc::default();
+            }
+        }
     }
 
     fn grants(&self, user: &User) -> &Grants {
@@ -435,7 +443,10 @@ impl fmt::Debug for Auth {
 /// Encodes the record of whether auth is enabled, and its revision. `None` for a new cluster's defaults, which need no record.
 pub(crate) fn numbers(is_enabled: bool, revision: u64) -> Option<[u8; NUMBERS_BYTES]> {
     let auth = Auth { is_enabled, revision: revision.max(FIRST_REVISION), ..Auth::default() };
-    (auth != Auth::default()).then(|| auth.numbers())
+    if auth == Auth::default() {
+        return None;
+    }
+    Some(auth.numbers())
 }
 
 /// Whether a record of the tables `auth`, `user` and `role` is valid.

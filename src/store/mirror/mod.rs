@@ -410,5 +410,5 @@ pub(super) fn read(reader: &Reader) -> Result<Option<Mirror>, prost::DecodeError
 /// Converts a number from a migration step to a revision. `None` if it is negative or above `NUMBER_MAX`.
 fn revision(number: i64) -> Option<Revision> {
     let is_valid = u64::try_from(number).is_ok_and(|number| number <= urd_base::limits::NUMBER_MAX);
-    is_valid.then_some(Revision(number))
+    if is_valid { Some(Revision(number)) } else { None }
 }

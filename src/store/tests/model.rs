@@ -169,8 +169,8 @@ fn run(seed: u64, compresses: bool) {
         }
         let before = feed.store.view();
         let expected = oracle.apply(&command);
-        let compressed = (compresses && generator.rng().bool()).then(|| command.compressed());
-        let compressed = compressed.flatten();
+        let compressed =
+            if compresses && generator.rng().bool() { command.compressed() } else { None };
         let outcome =
             apply_sliced(&mut feed, compressed.as_ref().unwrap_or(&command), generator.rng());
         assert_eq!(outcome, expected, "{at}: {command:?}");

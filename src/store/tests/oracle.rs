@@ -105,7 +105,8 @@ impl Work {
         }
         self.state.insert(kv.key.clone(), kv.clone());
         self.change(false, kv);
-        PutResponse { header: header(main), prev_kv: previous.filter(|_| request.prev_kv) }
+        let prev_kv = if request.prev_kv { previous } else { None };
+        PutResponse { header: header(main), prev_kv }
     }
 
     fn delete_all(&mut self, kvs: &[KeyValue]) {

@@ -115,11 +115,13 @@ impl Assembly {
 
     /// Returns the bitmap of free pages, which ends the tree's file, and the meta page. Fails if the snapshot is incomplete.
     pub(super) fn finish(&self) -> Result<(Vec<u8>, Meta), Failure> {
-        let tree = self.builder.as_ref().filter(|_| self.is_ended);
-        let Some((builder, root)) = tree.and_then(|builder| Some((builder, builder.root?))) else {
-            let begin = self.intake.offset();
-            let wrong = Mismatch::new("the rest of the stream", "no more chunks");
-            return Err(self.error(begin, &wrong.into()));
+        let (builder, root) = match &self.builder {
+            Some(builder @ Builder { root: Some(root), .. }) if self.is_ended => (builder, *root),
+            _ => {
+                let begin = self.intake.offset();
+                let wrong = Mismatch::new("the rest of the stream", "no more chunks");
+                return Err(self.error(begin, &wrong.into()));
+            }
         };
         let header = &builder.header;
         let free = builder.next;
@@ -330,7 +332,8 @@ impl Builder {
         };
         ensure!(fits, page, format!("{expected} at depth {depth}"), "the other");
         let needed = match node.kind() {
-            Kind::Leaf => usize::from(depth > 1),
+            Kind::Leaf if depth > 1 => 1,
+            Kind::Leaf => 0,
             Kind::Branch if depth > 1 => 1,
             Kind::Branch => 2,
         };

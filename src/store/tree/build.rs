@@ -81,7 +81,7 @@ impl Build {
     pub(super) fn add(&mut self, key: &[u8], value: &[u8], counted: bool) {
         let is_next = self.records == 0 || self.last.as_slice() < key;
         assert!(is_next, "invariant: the records are added in their order");
-        let key_run = (key.len() > LEAF_KEY_BYTES_MAX).then(|| self.add_run(key));
+        let key_run = if key.len() > LEAF_KEY_BYTES_MAX { Some(self.add_run(key)) } else { None };
         let is_long = LEAF_HEAD_BYTES + key.len() + value.len() > CELL_BYTES_MAX;
         let value = match is_long {
             true => CellValue::Run(self.add_run(value)),
@@ -177,7 +177,7 @@ impl Build {
         let mut first = Vec::new();
         for (index, Child { separator, page, counted }) in branch.children.into_iter().enumerate() {
             let is_long = index > 0 && separator.len() > BRANCH_KEY_BYTES_MAX;
-            let run = is_long.then(|| self.add_run(&separator));
+            let run = if is_long { Some(self.add_run(&separator)) } else { None };
             let key = if index == 0 { CellKey::EMPTY } else { CellKey::new(&separator, run) };
             node.push_child(&BranchCell { key, child: page, counted });
             if index == 0 {

@@ -92,7 +92,7 @@ pub(super) fn later_format(place: PageId, page: &[u8]) -> Option<u32> {
         page[META_FORMAT_AT..META_PAGE_BYTES_AT].copy_from_slice(&(own as u32).to_le_bytes());
         verify(place, &page).is_ok()
     });
-    (!is_own).then_some(format)
+    if is_own { None } else { Some(format) }
 }
 
 impl Meta {

@@ -126,7 +126,10 @@ impl Map {
 
     /// The bytes of the tree's meta page with the page id `place`. `None` if the file ends before it.
     pub(super) fn meta_page(&self, place: PageId) -> Option<&[u8]> {
-        (place < self.end()).then(|| self.pages(place, 1))
+        if place >= self.end() {
+            return None;
+        }
+        Some(self.pages(place, 1))
     }
 
     fn header(&self, id: PageId) -> Header<'_> {

@@ -45,10 +45,13 @@ pub(super) fn node(page: PageId, body: &[u8; BODY_BYTES]) -> Result<Box<Node>, D
     ensure!(gap + holes <= USABLE_BYTES, page, "holes within the page", holes);
     for cell in 0..cells {
         let at = u16_at(body, HEADER_BYTES + cell * SLOT_BYTES + SLOT_OFFSET_AT);
-        let bytes = body.get(at..).filter(|_| at >= start);
-        let bytes = bytes.ok_or_else(|| {
-            Damage::new(page, format!("a cell from {start} on, up to {BODY_BYTES}"), at)
-        })?;
+        let bytes = match body.get(at..) {
+            Some(bytes) if at >= start => bytes,
+            _ => {
+                let expected = format!("a cell from {start} on, up to {BODY_BYTES}");
+                return Err(Damage::new(page, expected, at));
+            }
+        };
         if kind == KIND_LEAF { leaf_cell(page, bytes)? } else { branch_cell(page, bytes)? }
     }
     let node = Box::new(Node::from_body(*body));

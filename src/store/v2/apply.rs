@@ -75,11 +75,13 @@ impl Progress {
             if *work == 0 {
                 return Poll::Pending;
             }
+            if self.removed >= request.nodes_max {
+                return Poll::Ready(self.events);
+            }
             let now = request.cutoff;
             let bound = request.history;
             let mut change = Change { engine, numbers, now, bound, content: &mut self.content };
-            let next = (self.removed < request.nodes_max).then(|| change.first_expired());
-            let Some(path) = next.flatten() else { return Poll::Ready(self.events) };
+            let Some(path) = change.first_expired() else { return Poll::Ready(self.events) };
             change.expire(&path);
             spend(work, work::DELETED_KEY + path.as_str().len());
             self.removed += 1;
@@ -336,7 +338,7 @@ impl Change<'_> {
     /// Removes a node, and adds its event. Leaves a directory's contents to [`Progress::remove_content`].
     fn remove(&mut self, action: EventAction, path: &Path, found: &Record) -> Event {
         let key = keys::node(path.as_str());
-        *self.content = found.dir.then(|| keys::content(&key));
+        *self.content = if found.dir { Some(keys::content(&key)) } else { None };
         self.forget_expiration(path, found);
         let was_there = self.engine.remove(&key);
         assert!(was_there, "invariant: {path} was found");
@@ -366,7 +368,10 @@ impl Change<'_> {
 
     fn first_expired(&self) -> Option<Path> {
         let (expiration, _, path) = first_expiring(self.engine)?;
-        (expiration <= self.now).then(|| Path::of_clean(path))
+        if expiration > self.now {
+            return None;
+        }
+        Some(Path::of_clean(path))
     }
 
     fn expire(&mut self, path: &Path) {

@@ -23,7 +23,10 @@ pub(super) fn node(path: &str) -> Vec<u8> {
     };
     let mut key = Vec::with_capacity(2 + path.len());
     key.extend_from_slice(&[V2_NODE, space]);
-    for &byte in path.as_bytes().iter().filter(|_| path != "/") {
+    if path == "/" {
+        return key;
+    }
+    for &byte in path.as_bytes() {
         match byte {
             b'/' => key.push(SEPARATOR),
             SEPARATOR => key.extend_from_slice(&[ESCAPE, ESCAPED_SEPARATOR]),

@@ -123,6 +123,9 @@ impl Numbers {
         };
         let counts = Counts { sets, creates, updates, swaps, deletes, compared_deletes, expired };
         let is_sound = index <= NUMBER_MAX && (1..=index + 1).contains(&first);
-        is_sound.then_some(Self { index, first, bytes, counts, auth_enabled })
+        if !is_sound {
+            return None;
+        }
+        Some(Self { index, first, bytes, counts, auth_enabled })
     }
 }

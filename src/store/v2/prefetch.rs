@@ -73,7 +73,9 @@ impl Prefetch<'_> {
             self.spent += LOOKUP_COST_BYTES + value.len();
             if let Some(record) = Record::read(value) {
                 self.expiration(&record, found);
-                created = created.or(is_own.then_some(record.created));
+                if is_own {
+                    created = Some(record.created);
+                }
             }
             if is_own && !content {
                 break;

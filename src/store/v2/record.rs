@@ -85,7 +85,7 @@ impl Record {
     pub(super) fn node(&self, key: &str, now: i64) -> Node {
         Node {
             key: key.to_owned(),
-            value: (!self.dir).then(|| self.value.clone()),
+            value: if self.dir { None } else { Some(self.value.clone()) },
             dir: self.dir,
             expiration: self.expiration,
             ttl: self.expiration.map_or(0, |expiration| ttl(expiration, now)),

@@ -133,7 +133,7 @@ fn print_span(
         let line = if format == Format::Json { object } else { text }(time, &change, args.values);
         writeln!(out, "{line}").map_or_else(ControlFlow::Break, ControlFlow::Continue)
     };
-    let failed = block_on(for_each_change((archive, span), window, disk, print))?;
+    let failed = block_on(for_each_change(archive, span, window, disk, print))?;
     failed.map_or(Ok(()), |error| Err(error.into()))
 }
 

@@ -241,7 +241,8 @@ impl Client {
     /// Uploads one part of the multipart upload `id`, and returns the part's ETag. Parts are numbered from 1.
     pub(super) fn put_part(
         &self,
-        (name, id): (&str, &str),
+        name: &str,
+        id: &str,
         number: u16,
         bytes: &[u8],
     ) -> Result<String, Error> {
@@ -256,11 +257,7 @@ impl Client {
     }
 
     /// Completes a multipart upload. S3 sends the status 200 before it begins with that, so only the body has the outcome.
-    pub(super) fn finish_parts(
-        &self,
-        (name, id): (&str, &str),
-        tags: &[String],
-    ) -> Result<(), Error> {
+    pub(super) fn finish_parts(&self, name: &str, id: &str, tags: &[String]) -> Result<(), Error> {
         let key = self.key(name);
         let parts = || tags.iter().map(String::as_str);
         let body = self.bucket.complete_multipart_upload(None, &key, id, parts()).body();
@@ -289,7 +286,7 @@ impl Client {
         listed.is_some_and(|tag| tag.trim_matches('"').eq_ignore_ascii_case(&expected))
     }
 
-    pub(super) fn abort_parts(&self, (name, id): (&str, &str)) -> Result<(), Error> {
+    pub(super) fn abort_parts(&self, name: &str, id: &str) -> Result<(), Error> {
         let call = Call::new("abort the upload of", name, "DELETE");
         let key = self.key(name);
         let sign = |keys: &Credentials| {

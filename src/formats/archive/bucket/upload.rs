@@ -23,11 +23,15 @@ pub struct Recipients(Vec<String>);
 impl Recipients {
     pub fn parse(keys: &[String]) -> Result<Self, String> {
         let recipients = Self(keys.iter().map(|key| key.trim().to_owned()).collect());
-        recipients.encryptor().transpose().map(|_| recipients)
+        recipients.encryptor()?;
+        Ok(recipients)
     }
 
     /// An `age` encryptor for the public keys of `--archive-recipient`. `None` if there are no such keys.
-    fn encryptor(&self) -> Option<Result<Encryptor, String>> {
+    fn encryptor(&self) -> Result<Option<Encryptor>, String> {
+        if self.is_empty() {
+            return Ok(None);
+        }
         #[expect(deprecated, reason = "age-keygen makes such keys unless it is given -pq")]
         let parse = |key: &String| -> Option<Box<dyn Recipient>> {
             match key.parse::<age::x25519::Recipient>() {
@@ -35,12 +39,11 @@ impl Recipients {
                 Err(_) => Some(Box::new(key.parse::<age::pq::Recipient>().ok()?)),
             }
         };
-        (!self.is_empty()).then(|| {
-            let keys: Option<Vec<_>> = self.0.iter().map(parse).collect();
-            let keys = keys.ok_or("each must be a public key of age, which begins with age1")?;
-            Encryptor::with_recipients(keys.iter().map(|it| &**it))
-                .map_err(|_| "either all keys or none must be post-quantum keys".to_owned())
-        })
+        let keys: Option<Vec<_>> = self.0.iter().map(parse).collect();
+        let keys = keys.ok_or("each must be a public key of age, which begins with age1")?;
+        let encryptor = Encryptor::with_recipients(keys.iter().map(|it| &**it))
+            .map_err(|_| "either all keys or none must be post-quantum keys")?;
+        Ok(Some(encryptor))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -93,10 +96,8 @@ impl Upload {
         bytes: u64,
     ) -> Self {
         let pending = Pending::default();
-        let encrypting = recipients.encryptor().map(|encryptor| {
-            let encryptor = encryptor.expect("invariant: the keys were checked");
-            encryptor.wrap_output(pending.clone()).expect(IN_MEMORY)
-        });
+        let encryptor = recipients.encryptor().expect("invariant: the keys were checked");
+        let encrypting = encryptor.map(|it| it.wrap_output(pending.clone()).expect(IN_MEMORY));
         let name = piece.name() + if encrypting.is_some() { ENCRYPTED } else { "" };
         let part_bytes = PART_BYTES_MIN.max(bytes / PARTS) as usize;
         Self {
@@ -122,7 +123,10 @@ impl Upload {
     /// to be equally long. May be called again after an error.
     pub(super) fn send(&mut self) -> Result<bool, Error> {
         let has_part = self.pending.0.borrow().len() > self.part_bytes;
-        has_part.then(|| self.send_part(self.part_bytes)).transpose().map(|_| has_part)
+        if has_part {
+            self.send_part(self.part_bytes)?;
+        }
+        Ok(has_part)
     }
 
     fn send_part(&mut self, bytes: usize) -> Result<(), Error> {
@@ -132,7 +136,7 @@ impl Upload {
         };
         let mut pending = self.pending.0.borrow_mut();
         let number = u16::try_from(tags.len() + 1).unwrap_or(u16::MAX);
-        tags.push(self.client.put_part((&self.name, id), number, &pending[..bytes])?);
+        tags.push(self.client.put_part(&self.name, id, number, &pending[..bytes])?);
         pending.drain(..bytes);
         self.bytes += bytes as u64;
         Ok(())
@@ -140,7 +144,9 @@ impl Upload {
 
     /// Sends the pending bytes and completes the upload. Returns the object's size. May be called again after an error.
     pub(super) fn finish(&mut self) -> Result<u64, Error> {
-        self.encrypting.take().map(StreamWriter::finish).transpose().expect(IN_MEMORY);
+        if let Some(encrypting) = self.encrypting.take() {
+            encrypting.finish().expect(IN_MEMORY);
+        }
         while self.send()? {}
         let rest = self.pending.0.borrow().len();
         if self.parts.is_none() {
@@ -150,9 +156,9 @@ impl Upload {
         if rest > 0 {
             self.send_part(rest)?;
         }
-        self.parts
-            .iter()
-            .try_for_each(|(id, tags)| self.client.finish_parts((&self.name, id), tags))?;
+        if let Some((id, tags)) = &self.parts {
+            self.client.finish_parts(&self.name, id, tags)?;
+        }
         self.parts = None;
         Ok(self.bytes)
     }
@@ -160,8 +166,8 @@ impl Upload {
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        if let Some(Err(error)) =
-            self.parts.take().map(|(id, _)| self.client.abort_parts((&self.name, &id)))
+        if let Some((id, _)) = self.parts.take()
+            && let Err(error) = self.client.abort_parts(&self.name, &id)
         {
             tracing::debug!("{error}");
         }

@@ -35,13 +35,16 @@ pub(super) struct Schedule {
 impl Schedule {
     /// The work that is due. With `is_urgent`, an upload need not wait for its interval.
     pub(super) fn due(&self, now: Duration, is_urgent: bool) -> Option<Work> {
+        if self.is_paused(now) {
+            return None;
+        }
         let surveys = now >= self.survey;
         let work = Work {
             uploads: now >= self.upload || is_urgent,
             checks: now >= self.check || surveys,
             surveys,
         };
-        (!self.is_paused(now) && (work.uploads || work.checks)).then_some(work)
+        if work.uploads || work.checks { Some(work) } else { None }
     }
 
     pub(super) fn is_paused(&self, now: Duration) -> bool {

@@ -260,10 +260,10 @@ impl Uploader {
             return Some(Scope::All);
         }
         if !work.checks {
-            return self
-                .storage
-                .is_shared()
-                .then_some(Scope::From(proven.series, proven.end.index));
+            if !self.storage.is_shared() {
+                return None;
+            }
+            return Some(Scope::From(proven.series, proven.end.index));
         }
         match self.inventory.files_of(&proven) {
             Some((base, _)) if self.is_restorable(&proven) => {

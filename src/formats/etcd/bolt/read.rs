@@ -160,10 +160,13 @@ impl Meta {
             && u64_at(content, META_CHECKED_BYTES)? == checksum(content.get(..META_CHECKED_BYTES)?)
             && page_bytes.is_power_of_two()
             && (PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&page_bytes);
+        if !is_sound {
+            return None;
+        }
         let root = u64_at(content, 16)?;
         let pages = u64_at(content, 40)?;
         let transaction = u64_at(content, 48)?;
-        is_sound.then_some(Self { page_bytes, root, pages, transaction })
+        Some(Self { page_bytes, root, pages, transaction })
     }
 
     fn database_bytes(&self) -> u64 {

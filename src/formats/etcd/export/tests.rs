@@ -188,8 +188,8 @@ fn compressed_values_are_exported_as_they_came() {
         plain.apply(&put);
         compressed.apply(&put.compressed().unwrap_or(put));
     }
-    let [plain, compressed] = [plain, compressed].map(|mut feed| feed.store.publish());
-    let [plain, compressed] = [&plain, &compressed].map(database);
+    let plain = database(&plain.store.publish());
+    let compressed = database(&compressed.store.publish());
     assert_eq!(entries(&plain, buckets::KEY), entries(&compressed, buckets::KEY));
     let growth = compressed.database_bytes() as f64 / plain.database_bytes() as f64;
     assert!(growth < 1.02, "the file is {growth} times as long");

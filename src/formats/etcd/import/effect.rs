@@ -40,8 +40,12 @@ impl Effect {
         }
         let mut batch = BatchBuilder::default();
         batch.append_origin(FromEtcd { v2_changes: self.v2_changes.try_into().unwrap_or(0) });
-        self.caller.iter().for_each(|caller| batch.append_caller(caller));
-        self.command.iter().for_each(|command| batch.append_command(command));
+        if let Some(caller) = &self.caller {
+            batch.append_caller(caller);
+        }
+        if let Some(command) = &self.command {
+            batch.append_command(command);
+        }
         batch.finish()
     }
 }
@@ -89,7 +93,7 @@ impl Decoder {
     fn request(&mut self, entry: &Entry) -> Result<Effect, String> {
         let salt = [self.salt, entry.index.to_be_bytes()].concat();
         let hashing = Hashing { salt: &salt, is_before_3_5: self.is_before_3_5 };
-        let hashing = (entry.index > self.consistent_index).then_some(&hashing);
+        let hashing = if entry.index > self.consistent_index { Some(&hashing) } else { None };
         let change = match EntryContent::decode(entry.data.clone(), hashing)? {
             EntryContent::V3(command, caller) => {
                 return Ok(Effect { caller, ..Effect::of(command) });

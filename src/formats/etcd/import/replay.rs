@@ -73,7 +73,9 @@ impl<'a> Replay<'a> {
         let before = Position { index: self.begin, term: self.log.state.term };
         let last = entries.last().map_or(before, |it| Position { index: it.index, term: it.term });
         let mut import = self.load(store, now, None)?;
-        entries.into_iter().try_for_each(|entry| import.apply(entry))?;
+        for entry in entries {
+            import.apply(entry)?;
+        }
         import.store.publish();
         Ok(Report { members: import.decoder.members.members, entries: import.entries, last })
     }
@@ -94,10 +96,11 @@ impl<'a> Replay<'a> {
             entries.iter().rposition(|it| it.index <= state.commit && !it.data.is_empty());
         let (committed, tail) = entries.split_at(applied.map_or(0, |at| at + 1));
         let index = committed.last().map_or(self.begin, |entry| entry.index);
-        let term = self.log.term(index).or((index == 0).then_some(0));
-        let term = term.ok_or_else(|| Error::Entry { index, reason: MISSING.to_owned() })?;
+        let term = self.term_at(index)?;
         let mut import = self.load(store, now, Some(resumption))?;
-        committed.iter().try_for_each(|entry| import.apply(entry))?;
+        for entry in committed {
+            import.apply(entry)?;
+        }
 
         let Members { members, removed } = &import.decoder.members;
         let removed = removed.iter().filter(|id| !members.contains_key(id));
@@ -116,8 +119,7 @@ impl<'a> Replay<'a> {
     pub(super) fn end(&self) -> Result<(HardState, Position), Error> {
         let commit = self.log.state.commit.max(self.consistent_index).max(self.begin);
         let invalid = |index, reason: &str| Error::Entry { index, reason: reason.to_owned() };
-        let term = self.log.term(commit).or((commit == 0).then_some(0));
-        let term = term.ok_or_else(|| invalid(commit, MISSING))?;
+        let term = self.term_at(commit)?;
         let mut last = Position { index: commit, term };
         for entry in self.entries()?.into_iter().filter(|entry| entry.index > commit) {
             if entry.term < last.term {
@@ -132,6 +134,15 @@ impl<'a> Replay<'a> {
             return Err(invalid(last.index, "index or term out of range"));
         }
         Ok((HardState { term, vote, commit }, last))
+    }
+
+    /// The term of the entry `index`. Index 0, which is before the log, has term 0.
+    fn term_at(&self, index: u64) -> Result<u64, Error> {
+        match self.log.term(index) {
+            Some(term) => Ok(term),
+            None if index == 0 => Ok(0),
+            None => Err(Error::Entry { index, reason: MISSING.to_owned() }),
+        }
     }
 
     fn entries(&self) -> Result<Vec<&'a Entry>, Error> {

@@ -42,8 +42,7 @@ impl Space {
     /// Classifies a path of etcd's store. `None` outside of the directories `/0`, `/1` and `/2`.
     pub fn of(path: &str) -> Option<Self> {
         let below = |directory: &str| {
-            let rest = path.strip_prefix(directory)?;
-            (rest.is_empty() || rest.starts_with('/')).then_some(rest)
+            path.strip_prefix(directory).filter(|rest| rest.is_empty() || rest.starts_with('/'))
         };
         below(CLIENTS)
             .map(|path| Self::Store(Path::new(path)))

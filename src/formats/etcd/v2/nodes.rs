@@ -38,7 +38,7 @@ impl Stored<'_> {
             let found = self.path;
             return Err(Malformed::new(format!("node {found:?} is in the place of {path:?}")));
         }
-        let value = self.children.is_none().then(|| self.value.into_owned());
+        let value = if self.children.is_none() { Some(self.value.into_owned()) } else { None };
         for (name, child) in self.children.into_iter().flatten() {
             child.read(&format!("{}/{name}", path.trim_end_matches('/')), show)?;
         }

@@ -64,8 +64,7 @@ impl EtcdV2Request {
     /// Decodes a raft entry as a v2 request. `None` if the entry holds another kind of request.
     pub(crate) fn decode_entry(data: bytes::Bytes) -> Option<Self> {
         let methods = ["PUT", "POST", "DELETE", "SYNC", "QGET"];
-        let request = Self::decode(data).ok()?;
-        methods.contains(&request.method.as_str()).then_some(request)
+        Self::decode(data).ok().filter(|request| methods.contains(&request.method.as_str()))
     }
 
     /// Converts etcd's v2 request to the change that Urd applies. `now` is the time from which v2 watch events compute their

@@ -18,7 +18,9 @@ pub fn store(view: &View, cluster: &[Node], has_keys: bool) -> Vec<u8> {
     let directory = |key: &str| Node { key: key.to_owned(), dir: true, ..Node::default() };
     nodes.one(&directory("/"));
     nodes.add(&directory(CLUSTER));
-    cluster.iter().for_each(|node| nodes.add(node));
+    for node in cluster {
+        nodes.add(node);
+    }
     nodes.add(&directory(CLIENTS));
     let mut has_users = false;
     view.v2_for_each_node(|node| {

@@ -239,7 +239,10 @@ impl Log {
 fn number(path: &str) -> Option<u64> {
     let name = path.rsplit('/').next()?.strip_suffix(SUFFIX)?;
     let (number, index) = name.split_once('-')?;
-    let hex = |digits: &str| u64::from_str_radix(digits, 16).ok().filter(|_| digits.len() == 16);
+    let hex = |digits: &str| match digits.len() {
+        16 => u64::from_str_radix(digits, 16).ok(),
+        _ => None,
+    };
     hex(index).and(hex(number))
 }
 

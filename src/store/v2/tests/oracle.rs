@@ -106,10 +106,16 @@ impl Oracle {
         };
         let lasting = |at: &i64| !changes && *at < 946_684_800 * SECOND;
         let own = Own {
-            value: (!stays_dir).then_some(value),
+            value: if stays_dir { None } else { Some(value) },
             expiration: request.expiration.filter(|at| !lasting(at)),
-            created: found.as_ref().filter(|_| changes).map_or(next, |own| own.created),
-            modified: found.as_ref().filter(|_| changes && is_dir).map_or(next, |own| own.modified),
+            created: match &found {
+                Some(own) if changes => own.created,
+                _ => next,
+            },
+            modified: match &found {
+                Some(own) if changes && is_dir => own.modified,
+                _ => next,
+            },
         };
         for (end, _) in path.match_indices('/').skip(1) {
             let above = Own { value: None, expiration: None, created: next, modified: next };

@@ -135,7 +135,7 @@ fn a_put_counts_when_the_server_confirms_the_object() {
 #[test]
 fn a_completion_counts_when_the_server_confirms_the_object() {
     let finish = |responses| {
-        Mock::start(responses).client(&KEYS).finish_parts(("a", "id"), &[PART_TAG.to_owned()])
+        Mock::start(responses).client(&KEYS).finish_parts("a", "id", &[PART_TAG.to_owned()])
     };
     let whole = " <CompleteMultipartUploadResult><ETag>1</ETag></CompleteMultipartUploadResult>";
     finish(vec![refusal(200, "", "InternalError"), ok(whole)]).unwrap();
