@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use fastrand::Rng;
 use prost::Message;
-use urd_base::ids::{Index, Term};
+use urd_base::ids::{Index, Revision, Term};
 use urd_benches::micro::{Hash, Micro};
 use urd_proto::etcdserverpb::PutRequest;
 use urd_store::Store;
@@ -50,7 +50,7 @@ fn apply(entries: Vec<Bytes>, _: u64) -> u64 {
         store.publish();
     }
     let view = store.view();
-    let hash_kv = view.hash_kv(0).expect("invariant: revision 0 is the present one");
+    let hash_kv = view.hash_kv(Revision(0)).expect("invariant: revision 0 is the present one");
     let mut hash = Hash::default();
     hash.add_number(outcomes);
     hash.add_number(hash_kv.hash.into());

@@ -163,10 +163,10 @@ impl Check<'_> {
                 }
                 _ => {
                     if let Some(record) = record
-                        && record.lease != 0
+                        && record.lease != Lease::NONE
                     {
                         self.leased += 1;
-                        self.attached(&name(), LeaseId(record.lease), entry.key);
+                        self.attached(&name(), record.lease, entry.key);
                     }
                 }
             }

@@ -119,7 +119,7 @@ fn order(compare: &Compare, live: Option<&Live<'_>>) -> (Ordering, usize) {
         CompareTarget::Version => record.map_or(0, |record| record.version),
         CompareTarget::Create => record.map_or(0, |record| record.create_revision.0),
         CompareTarget::Mod => live.map_or(0, |live| live.mod_revision().0),
-        CompareTarget::Lease => record.map_or(0, |record| record.lease),
+        CompareTarget::Lease => record.map_or(0, |record| record.lease.0),
     };
     let given = match (target, &compare.target_union) {
         (CompareTarget::Version, Some(TargetUnion::Version(given)))

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
-use urd_base::ids::Revision;
+use urd_base::ids::{LeaseId, Revision};
 use urd_proto::etcdserverpb::range_request::SortTarget;
 use urd_proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use urd_proto::mvccpb::KeyValue;
@@ -51,8 +51,8 @@ impl Shape {
         if self == Self::Whole { record.value } else { Value::EMPTY }
     }
 
-    pub(super) fn lease(self, record: Record<'_>) -> i64 {
-        if self == Self::Index { 0 } else { record.lease }
+    pub(super) fn lease(self, record: Record<'_>) -> LeaseId {
+        if self == Self::Index { LeaseId(0) } else { record.lease }
     }
 }
 
@@ -64,7 +64,7 @@ pub(super) fn key_value(live: &Live<'_>, shape: Shape) -> KeyValue {
         mod_revision: live.mod_revision().0,
         version: live.record.version,
         value: shape.value(live.record).to_bytes(),
-        lease: shape.lease(live.record),
+        lease: shape.lease(live.record).0,
     }
 }
 
@@ -74,7 +74,7 @@ pub(super) struct KeyValueFields<'a> {
     value: Value<'a>,
     /// Uncompressed length of the value.
     value_bytes: usize,
-    lease: i64,
+    lease: LeaseId,
 }
 
 impl<'a> KeyValueFields<'a> {
@@ -140,7 +140,7 @@ impl<'a> KeyValueFields<'a> {
 
     /// Encodes the lease, the only field of a `KeyValue` that follows the value.
     pub(super) fn encode_tail(&self, out: &mut impl BufMut) {
-        encode_number(LEASE_TAG, self.lease, out);
+        encode_number(LEASE_TAG, self.lease.0, out);
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
@@ -156,7 +156,7 @@ impl<'a> KeyValueFields<'a> {
             (CREATE_REVISION_TAG, record.create_revision.0),
             (MOD_REVISION_TAG, self.live.mod_revision().0),
             (VERSION_TAG, record.version),
-            (LEASE_TAG, self.lease),
+            (LEASE_TAG, self.lease.0),
         ]
     }
 }

@@ -40,9 +40,9 @@ const PIECE_BYTES: usize = 32 << 10;
 pub struct HashKv {
     pub hash: u32,
     /// The compacted revision when the hash began. -1 if nothing was compacted.
-    pub compact_revision: i64,
+    pub compact_revision: Revision,
     /// The last revision that the hash covers.
-    pub revision: i64,
+    pub revision: Revision,
 }
 
 /// Computes the HashKV of one view.
@@ -66,7 +66,7 @@ pub struct HashScan {
 impl View {
     /// The hash of all revisions up to `revision` (0: the newest), equal to etcd's for the same history. [`HashScan`] does the
     /// same in slices.
-    pub fn hash_kv(&self, revision: i64) -> Result<HashKv, Rejected> {
+    pub fn hash_kv(&self, revision: Revision) -> Result<HashKv, Rejected> {
         let mut scan = HashScan::new(self.clone(), revision)?;
         let hash = scan.step(usize::MAX);
         Ok(hash.expect("invariant: the budget is unbounded"))
@@ -75,10 +75,10 @@ impl View {
 
 impl HashScan {
     /// Begins a HashKV of `view` up to `revision`; 0 means the newest. Fails for a compacted or future revision.
-    pub fn new(view: View, revision: i64) -> Result<Self, Rejected> {
+    pub fn new(view: View, revision: Revision) -> Result<Self, Rejected> {
         let newest = view.revision();
         let compacted = view.compacted();
-        let revision = match Revision(revision) {
+        let revision = match revision {
             Revision(0) => newest,
             asked if asked > Revision(0) && asked < compacted => return Err(Rejected::Compacted),
             asked if asked > newest => return Err(Rejected::FutureRevision),
@@ -122,11 +122,7 @@ impl HashScan {
         if !self.hash_slice(&view, budget_bytes) {
             return None;
         }
-        Some(HashKv {
-            hash: self.hash,
-            compact_revision: self.compacted.0,
-            revision: self.revision.0,
-        })
+        Some(HashKv { hash: self.hash, compact_revision: self.compacted, revision: self.revision })
     }
 
     /// Of the key versions up to the compacted revision, HashKV includes only those still current at a certain revision. Returns

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use crc32c::crc32c_append;
 use serde::{Deserialize, Serialize};
 use urd_base::history::{DiskId, History, LogId, Origin, Timeline};
-use urd_base::ids::MemberId;
+use urd_base::ids::{MemberId, Revision};
 use urd_engine::{Engine, Reader};
 
 use super::keys;
@@ -171,7 +171,7 @@ pub struct Seed {
 impl View {
     /// Reads all data. The result does not depend on how far compacted changes are removed.
     pub fn seed(&self) -> Seed {
-        let keys = self.hash_kv(0).expect("invariant: the newest revision can be hashed");
+        let keys = self.hash_kv(Revision(0)).expect("invariant: the newest revision can be hashed");
         let mut tables = 0;
         for (key, value) in self.snapshot().cursor_at(&[]) {
             if key != keys::META_KEY {
@@ -182,8 +182,8 @@ impl View {
             origin: self.members().history().map(|history| history.origin),
             index: self.applied().0,
             term: self.term().0,
-            revision: keys.revision,
-            compacted: keys.compact_revision,
+            revision: keys.revision.0,
+            compacted: keys.compact_revision.0,
             hashes: [keys.hash, tables],
         }
     }

@@ -161,12 +161,12 @@ impl View {
     }
 
     /// The ids of the leases that came from etcd in a migration and may not expire yet, ascending. This reads all leases.
-    pub fn held_leases(&self) -> Vec<i64> {
+    pub fn held_leases(&self) -> Vec<LeaseId> {
         let mut held = Vec::new();
         if let Some(hold) = self.hold() {
             self.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
                 if hold.covers(lease.granted) {
-                    held.push(id.0);
+                    held.push(id);
                 }
             });
         }

@@ -27,8 +27,9 @@ const OUT_OF_ORDER: &str = "not after the change before it";
 
 #[derive(Clone, Copy, Debug)]
 pub struct Change<'a> {
-    /// The imported change's main revision and sub-revision, as in etcd's MVCC keys.
-    pub revision: (i64, i64),
+    pub revision: Revision,
+    /// The sub-revision, as in etcd's MVCC keys. It is not checked yet.
+    pub sub: i64,
     pub key: &'a [u8],
     /// The version that the change wrote. `None`: the key was deleted.
     pub put: Option<Record<'a>>,
@@ -51,11 +52,7 @@ pub enum Refused<E> {
     /// The data to import cannot be read, or the new store's files cannot be written.
     Other(E),
     /// An imported change is out of order, has an empty key, or has a revision or version out of range.
-    Change {
-        /// The main revision and the sub-revision of the invalid change.
-        revision: (i64, i64),
-        reason: &'static str,
-    },
+    Change { revision: Revision, sub: i64, reason: &'static str },
     /// The newly built store fails its checks when it is opened, which is a bug.
     Store(Fault),
 }
@@ -64,14 +61,14 @@ pub enum Refused<E> {
 #[derive(Debug, Default)]
 pub struct Contents {
     records: BTreeMap<Vec<u8>, Vec<u8>>,
-    leases: BTreeSet<i64>,
+    leases: BTreeSet<LeaseId>,
 }
 
 impl Contents {
     /// Adds a lease. `remaining` is its remaining TTL in seconds; 0 means all of `ttl`.
-    pub fn lease(&mut self, id: i64, ttl: i64, remaining: i64) {
+    pub fn lease(&mut self, id: LeaseId, ttl: i64, remaining: i64) {
         let record = Lease { ttl, remaining, granted: Index(0) }.encode();
-        self.records.insert(keys::lease(LeaseId(id)).to_vec(), record);
+        self.records.insert(keys::lease(id).to_vec(), record);
         self.leases.insert(id);
     }
 
@@ -140,14 +137,15 @@ impl Contents {
         let mut last = None;
         for change in changes {
             let change = change.map_err(Refused::Other)?;
-            let refused = |reason| Refused::Change { revision: change.revision, reason };
+            let refused =
+                |reason| Refused::Change { revision: change.revision, sub: change.sub, reason };
             let at = change_id(&change).map_err(refused)?;
             if last >= Some(at) {
                 return Err(refused(OUT_OF_ORDER));
             }
             last = Some(at);
-            let lease = change.put.map_or(0, |put| put.lease);
-            if lease == 0 || self.leases.contains(&lease) {
+            let lease = change.put.map_or(Lease::NONE, |put| put.lease);
+            if lease == Lease::NONE || self.leases.contains(&lease) {
                 orphans.remove(change.key);
             } else {
                 orphans.insert(change.key, at);
@@ -195,27 +193,28 @@ impl Loader {
     }
 
     pub fn add<E>(&mut self, change: &Change<'_>) -> Result<(), Refused<E>> {
-        let refused = |reason| Refused::Change { revision: change.revision, reason };
+        let refused =
+            |reason| Refused::Change { revision: change.revision, sub: change.sub, reason };
         let at = change_id(change).map_err(refused)?;
         if self.last.replace(at) >= Some(at) {
             return Err(refused(OUT_OF_ORDER));
         }
         let Self { engine, orphans, head, compressed, attached, .. } = self;
         let put = change.put.map(|put| {
-            let lease = if orphans.0.contains(&at) { 0 } else { put.lease };
+            let lease = if orphans.0.contains(&at) { Lease::NONE } else { put.lease };
             Record { lease, value: for_record(put.value, compressed), ..put }
         });
         let (place, previous) = engine.place(change.key);
         let previous = previous.and_then(|entry| Live::of_entry(engine, entry));
-        let former_lease = previous.map_or(0, |it| it.record.lease);
-        let lease = put.map_or(0, |it| it.lease);
+        let former_lease = previous.map_or(Lease::NONE, |it| it.record.lease);
+        let lease = put.map_or(Lease::NONE, |it| it.lease);
         append(engine, place, at, change.key, put.as_ref(), head);
-        if former_lease != lease && former_lease != 0 {
-            keys::attached(attached, LeaseId(former_lease), change.key);
+        if former_lease != lease && former_lease != Lease::NONE {
+            keys::attached(attached, former_lease, change.key);
             engine.remove(attached);
         }
-        if former_lease != lease && lease != 0 {
-            keys::attached(attached, LeaseId(lease), change.key);
+        if former_lease != lease && lease != Lease::NONE {
+            keys::attached(attached, lease, change.key);
             engine.insert(attached, &[]);
         }
         if put.is_some_and(|put| put.value.form() != Form::Plain) {
@@ -231,7 +230,7 @@ impl Loader {
         keys::attached(&mut first, LeaseId(i64::MIN), &[]);
         let attached = self.engine.cursor_in(&first, keys::attached_end(LeaseId(i64::MAX)));
         for (lease, key) in attached.map_while(|(record, _)| keys::attached_key(record)) {
-            if !contents.leases.contains(&lease.0) {
+            if !contents.leases.contains(&lease) {
                 let (_, newest) = self.engine.place(key);
                 orphans.0.insert(newest.expect("invariant: an attached key is live").id.into());
             }
@@ -260,22 +259,22 @@ impl Loader {
 
 /// The id of an imported change. Fails if its key is empty, or a revision or its version is out of range.
 fn change_id(change: &Change<'_>) -> Result<ChangeId, &'static str> {
-    let (main, sub) = change.revision;
-    let is_revision = |number: i64| u64::try_from(number).is_ok_and(|it| it <= RECEIVED_NUMBER_MAX);
-    let sub = match u32::try_from(sub) {
-        Ok(sub) if is_revision(main) => sub,
+    let main = change.revision;
+    let is_in_range = u64::try_from(main.0).is_ok_and(|it| it <= RECEIVED_NUMBER_MAX);
+    let sub = match u32::try_from(change.sub) {
+        Ok(sub) if is_in_range => sub,
         _ => return Err("revision out of range"),
     };
     if change.key.is_empty() {
         return Err("the key is empty");
     }
     if let Some(put) = &change.put {
-        if !(1..=main).contains(&put.create_revision.0) {
+        if !(Revision(1)..=main).contains(&put.create_revision) {
             return Err("create revision out of range");
         }
         if put.version < 1 {
             return Err("version out of range");
         }
     }
-    Ok(ChangeId { main: Revision(main), sub })
+    Ok(ChangeId { main, sub })
 }

@@ -74,8 +74,8 @@ impl Meta {
     }
 
     /// The revision that a request for `revision` reads; 0 or less means the newest.
-    pub(super) fn readable(&self, revision: i64) -> Result<Revision, Rejected> {
-        match Revision(revision) {
+    pub(super) fn readable(&self, revision: Revision) -> Result<Revision, Rejected> {
+        match revision {
             future if future > self.revision => Err(Rejected::FutureRevision),
             Revision(..=0) => Ok(self.revision),
             old if old < self.compacted => Err(Rejected::Compacted),

@@ -92,8 +92,8 @@ impl<'a> Writer<'a> {
     pub(super) fn put(&mut self, request: &PutRequest, work: &mut usize) -> bool {
         let at = self.next_change();
         let (place, previous) = self.place(&request.key);
-        let lease_before = previous.map_or(0, |previous| previous.lease);
-        let lease = if request.ignore_lease { lease_before } else { request.lease };
+        let lease_before = previous.map_or(Lease::NONE, |previous| previous.lease);
+        let lease = if request.ignore_lease { lease_before } else { LeaseId(request.lease) };
         let (create_revision, version) =
             previous.map_or((at.main, 1), |it| (it.create_revision, it.version + 1));
         // With `ignore_value` the old value is copied, because it borrows from the engine that is about to be written.
@@ -116,7 +116,7 @@ impl<'a> Writer<'a> {
     /// missing. `at` must be later than all stored changes. Without a record, the change is a deletion.
     pub(super) fn copy(&mut self, at: ChangeId, key: &[u8], record: Option<&Record<'_>>) {
         let (place, previous) = self.place(key);
-        let lease_before = previous.map_or(0, |previous| previous.lease);
+        let lease_before = previous.map_or(Lease::NONE, |previous| previous.lease);
         self.write(place, lease_before, at, key, record);
     }
 
@@ -132,16 +132,16 @@ impl<'a> Writer<'a> {
     fn write(
         &mut self,
         place: InsertionPoint,
-        lease_before: i64,
+        lease_before: LeaseId,
         at: ChangeId,
         key: &[u8],
         record: Option<&Record<'_>>,
     ) {
         append(self.engine, place, at, key, record, &mut self.scratch.head);
-        let lease = record.map_or(0, |record| record.lease);
+        let lease = record.map_or(Lease::NONE, |record| record.lease);
         if lease != lease_before {
-            self.set_attached(LeaseId(lease_before), key, false);
-            self.set_attached(LeaseId(lease), key, true);
+            self.set_attached(lease_before, key, false);
+            self.set_attached(lease, key, true);
         }
     }
 

@@ -86,7 +86,7 @@ impl RangeScan {
 
 #[inline]
 fn scan(view: &View, request: &RangeRequest) -> Result<Scan, Rejected> {
-    let until = ChangeId::last_of(view.meta().readable(request.revision)?);
+    let until = ChangeId::last_of(view.meta().readable(Revision(request.revision))?);
     Scan::new(view, request, until)
 }
 

@@ -11,7 +11,7 @@
 //! So only a reader that needs the bytes of a value reads the history.
 
 use prost::encoding::{decode_varint, encode_varint};
-use urd_base::ids::Revision;
+use urd_base::ids::{LeaseId, Revision};
 use urd_engine::{Change, Entry, Reader};
 
 use super::change_id::ChangeId;
@@ -27,8 +27,8 @@ pub struct Record<'a> {
     pub create_revision: Revision,
     /// Counts the puts since the key was created, from 1.
     pub version: i64,
-    /// The id of the key's lease, or 0 without a lease.
-    pub lease: i64,
+    /// The id of the key's lease, or [`Lease::NONE`](crate::lease::Lease::NONE).
+    pub lease: LeaseId,
     pub value: Value<'a>,
 }
 
@@ -105,7 +105,7 @@ impl<'a> Record<'a> {
         let mut number = || decode_varint(&mut rest).ok().map(u64::cast_signed);
         let age = number().filter(|age| (0..=at.main.0).contains(age))?;
         let version = number().filter(|version| *version >= 0)?;
-        let lease = if flags & HAS_LEASE == 0 { 0 } else { number()? };
+        let lease = LeaseId(if flags & HAS_LEASE == 0 { 0 } else { number()? });
         let value = value(Form::from_number(flags >> FORM_SHIFT)?, rest);
         Some(Self { create_revision: Revision(at.main.0 - age), version, lease, value })
     }
@@ -118,12 +118,13 @@ impl<'a> Record<'a> {
             "invariant: a key is created before it is changed"
         );
         buffer.clear();
-        let has_lease = if self.lease == 0 { 0 } else { HAS_LEASE };
-        buffer.push(has_lease | (self.value.form() as u8) << FORM_SHIFT);
+        let has_lease = self.lease != LeaseId(0);
+        let lease_flag = if has_lease { HAS_LEASE } else { 0 };
+        buffer.push(lease_flag | (self.value.form() as u8) << FORM_SHIFT);
         encode_varint((at.main.0 - self.create_revision.0) as u64, buffer);
         encode_varint(self.version as u64, buffer);
-        if self.lease != 0 {
-            encode_varint(self.lease as u64, buffer);
+        if has_lease {
+            encode_varint(self.lease.0 as u64, buffer);
         }
     }
 

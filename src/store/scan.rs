@@ -54,16 +54,16 @@ enum Order {
 /// A range request's limits on create and mod revisions. 0 means no limit.
 #[derive(Clone, Copy, Debug)]
 struct Filter {
-    mod_min: i64,
-    mod_max: i64,
-    create_min: i64,
-    create_max: i64,
+    mod_min: Revision,
+    mod_max: Revision,
+    create_min: Revision,
+    create_max: Revision,
 }
 
 impl Filter {
     fn passes(&self, live: &Live<'_>) -> bool {
-        let within = |revision: Revision, min: i64, max: i64| {
-            (min == 0 || revision.0 >= min) && (max == 0 || revision.0 <= max)
+        let within = |revision: Revision, min: Revision, max: Revision| {
+            (min == Revision(0) || revision >= min) && (max == Revision(0) || revision <= max)
         };
         within(live.mod_revision(), self.mod_min, self.mod_max)
             && within(live.record.create_revision, self.create_min, self.create_max)
@@ -149,10 +149,10 @@ impl Scan {
             walked: request.count_only && !counter.is_walked(),
             shape: Shape::of(request),
             filter: Filter {
-                mod_min: request.min_mod_revision,
-                mod_max: request.max_mod_revision,
-                create_min: request.min_create_revision,
-                create_max: request.max_create_revision,
+                mod_min: Revision(request.min_mod_revision),
+                mod_max: Revision(request.max_mod_revision),
+                create_min: Revision(request.min_create_revision),
+                create_max: Revision(request.max_create_revision),
             },
             order: match sorts {
                 true => Order::Sorted(Box::new(Sorted::new(target, order))),

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use urd_base::error::Unavailable;
 use urd_base::history::History;
-use urd_base::ids::MemberId;
+use urd_base::ids::{MemberId, Revision};
 use urd_base::limits;
 use urd_base::version::ETCD_VERSION;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -210,7 +210,7 @@ pub(super) async fn hash_history<N: Upkeep>(
     let hash = match node.compaction_hash(revision) {
         Some(hash) => hash,
         None => {
-            let mut scan = HashScan::new(published.view.clone(), revision)?;
+            let mut scan = HashScan::new(published.view.clone(), Revision(revision))?;
             in_slices(node, share, move || scan.step(limits::HASH_SLICE_BYTES)).await
         }
     };
@@ -218,8 +218,8 @@ pub(super) async fn hash_history<N: Upkeep>(
     Ok(HashKvResponse {
         header: Some(node.header(&published)),
         hash: hash.hash,
-        compact_revision: hash.compact_revision,
-        hash_revision: hash.revision,
+        compact_revision: hash.compact_revision.0,
+        hash_revision: hash.revision.0,
     })
 }
 

@@ -21,6 +21,8 @@ use prost::bytes::Buf;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use serde::{Deserialize, Serialize};
 
+use urd_base::ids::Revision;
+
 use super::{Error, hex};
 
 /// The bucket with all changes of all keys, in the order of revisions.
@@ -84,7 +86,7 @@ pub fn number(value: &[u8]) -> Option<u64> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChangeKey {
     /// The main revision; never negative.
-    pub main: i64,
+    pub main: Revision,
     /// The number of the change within its revision; never negative.
     pub sub: i64,
     pub is_deletion: bool,
@@ -107,11 +109,11 @@ impl ChangeKey {
         if !is_sound || !is_known {
             return None;
         }
-        Some(Self { main, sub, is_deletion })
+        Some(Self { main: Revision(main), sub, is_deletion })
     }
 
     pub fn encode(self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.main.to_be_bytes());
+        out.extend_from_slice(&self.main.0.to_be_bytes());
         out.push(Self::SEPARATOR);
         out.extend_from_slice(&self.sub.to_be_bytes());
         if self.is_deletion {
@@ -218,8 +220,8 @@ mod tests {
 
     #[test]
     fn change_keys_are_those_of_etcd() {
-        let put = ChangeKey { main: 2, sub: 0, is_deletion: false };
-        let deletion = ChangeKey { main: 258, sub: 1, is_deletion: true };
+        let put = ChangeKey { main: Revision(2), sub: 0, is_deletion: false };
+        let deletion = ChangeKey { main: Revision(258), sub: 1, is_deletion: true };
         let mut bytes = Vec::new();
         put.encode(&mut bytes);
         assert_eq!(bytes, b"\0\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0");

@@ -186,7 +186,7 @@ fn leaf_of_block(block: &Block) -> Leaf {
 
 fn change_key(ChangePlace { main, sub, is_deletion }: ChangePlace) -> Vec<u8> {
     let mut key = Vec::with_capacity(CHANGE_KEY_BYTES as usize);
-    ChangeKey { main: main.0, sub: sub.into(), is_deletion }.encode(&mut key);
+    ChangeKey { main, sub: sub.into(), is_deletion }.encode(&mut key);
     key
 }
 
@@ -194,7 +194,7 @@ fn change_key(ChangePlace { main, sub, is_deletion }: ChangePlace) -> Vec<u8> {
 fn change_place(key: &[u8]) -> ChangePlace {
     let key = ChangeKey::decode(key).expect("invariant: it was encoded here");
     let sub = u32::try_from(key.sub).expect("invariant: it was encoded here");
-    ChangePlace { main: Revision(key.main), sub, is_deletion: key.is_deletion }
+    ChangePlace { main: key.main, sub, is_deletion: key.is_deletion }
 }
 
 /// Counts a key-value towards the last planned bbolt leaf page, or towards a new leaf if it does not fit there.
@@ -322,7 +322,7 @@ fn write_changes(view: &View, leaf: &Leaf, page: &mut LeafPage<'_>) {
     let mut key = Vec::with_capacity(CHANGE_KEY_BYTES as usize);
     view.for_each_change(first, leaf.entries, |ChangePlace { main, sub, is_deletion }, value| {
         key.clear();
-        ChangeKey { main: main.0, sub: sub.into(), is_deletion }.encode(&mut key);
+        ChangeKey { main, sub: sub.into(), is_deletion }.encode(&mut key);
         page.push(&key, |out| value.encode(out));
     });
 }

@@ -9,7 +9,7 @@
 use std::io;
 
 use prost::Message;
-use urd_base::ids::{Index, Revision, Term};
+use urd_base::ids::{Index, LeaseId, Revision, Term};
 use urd_base::limits::RECEIVED_NUMBER_MAX;
 use urd_engine::Engine;
 use urd_proto::authpb::{Role, User};
@@ -53,7 +53,7 @@ impl From<Refused<Error>> for Error {
         match refused {
             Refused::Other(error) => error,
             Refused::Store(fault) => Self::Store(fault),
-            Refused::Change { revision: (main, sub), reason } => {
+            Refused::Change { revision: main, sub, reason } => {
                 let mut key = Vec::new();
                 ChangeKey { main, sub, is_deletion: false }.encode(&mut key);
                 buckets::refused(buckets::KEY, &key, reason)
@@ -67,7 +67,7 @@ pub fn contents(database: &Database) -> Result<Contents, Error> {
     let mut contents = Contents::default();
     each(database, buckets::LEASE, |_, value| {
         let Lease { id, ttl, remaining_ttl } = decode(value)?;
-        contents.lease(id, ttl, remaining_ttl);
+        contents.lease(LeaseId(id), ttl, remaining_ttl);
         Ok(())
     })?;
     each(database, buckets::ALARM, |key, _| {
@@ -127,15 +127,15 @@ pub fn change<'a>(key: &[u8], value: &'a [u8]) -> Result<Option<Change<'a>>, Err
     if record.key.is_empty() {
         return Ok(None);
     }
-    if !at.is_deletion && record.mod_revision != at.main {
+    if !at.is_deletion && Revision(record.mod_revision) != at.main {
         return Err(refused("its value is of another revision"));
     }
     let KeyValue { key, create_revision, version, lease, value, .. } = record;
     let create_revision = Revision(create_revision);
     let value = Value::plain(value);
-    let record = Record { create_revision, version, lease, value };
+    let record = Record { create_revision, version, lease: LeaseId(lease), value };
     let put = if at.is_deletion { None } else { Some(record) };
-    Ok(Some(Change { revision: (at.main, at.sub), key, put }))
+    Ok(Some(Change { revision: at.main, sub: at.sub, key, put }))
 }
 
 /// The database's raft index, term and revisions as etcd reads them at its start, with `bump` added to the newest revision.
@@ -170,9 +170,9 @@ pub fn position(database: &Database, bump: u64) -> Result<Position, Error> {
 /// The revision of the compaction that the bucket `meta` has under `key`, if any.
 pub(super) fn compaction(database: &Database, key: &[u8]) -> Result<Option<Revision>, Error> {
     let Some(value) = database.get(buckets::META, key)? else { return Ok(None) };
-    let at = ChangeKey::decode(value).filter(|at| at.main.cast_unsigned() <= RECEIVED_NUMBER_MAX);
+    let at = ChangeKey::decode(value).filter(|at| at.main.0.cast_unsigned() <= RECEIVED_NUMBER_MAX);
     let at = at.ok_or_else(|| refused(buckets::META, key, "not a revision in range"))?;
-    Ok(Some(Revision(at.main)))
+    Ok(Some(at.main))
 }
 
 /// The members in a database.
@@ -189,7 +189,7 @@ pub fn members(database: &Database) -> Result<Vec<buckets::Member>, Error> {
 fn newest(database: &Database) -> Result<Revision, Error> {
     let Some(bucket) = database.bucket(buckets::KEY.as_bytes())? else { return Ok(Revision(0)) };
     let Some((key, _)) = bucket.last()? else { return Ok(Revision(0)) };
-    let at = ChangeKey::decode(key).filter(|at| at.main.cast_unsigned() <= RECEIVED_NUMBER_MAX);
+    let at = ChangeKey::decode(key).filter(|at| at.main.0.cast_unsigned() <= RECEIVED_NUMBER_MAX);
     let at = at.ok_or_else(|| refused(buckets::KEY, key, "not a revision in range"))?;
-    Ok(Revision(at.main))
+    Ok(at.main)
 }

@@ -74,7 +74,7 @@ impl Status {
                     let at = ChangeKey::decode(key).ok_or_else(|| refused("not a revision"))?;
                     let record = KeyValue::decode(value);
                     let record = record.ok_or_else(|| refused("not a KeyValue message"))?;
-                    status.revision = at.main;
+                    status.revision = at.main.0;
                     if at.is_deletion {
                         live.remove(record.key);
                     } else {

@@ -444,7 +444,10 @@ fn a_held_lease_expires_only_after_its_release() {
     bench.lessor.checkpoint_all();
     bench.live(20);
     assert_eq!([1, 2, 3, 4].map(|id| bench.exists(id)), [true, true, true, false]);
-    assert_eq!((bench.checkpointed(1), bench.store.view().held_leases()), (0, vec![1, 2, 3]));
+    assert_eq!(
+        (bench.checkpointed(1), bench.store.view().held_leases()),
+        (0, [1, 2, 3].map(LeaseId).to_vec())
+    );
 
     assert_eq!(bench.renew(7, 2), [(7, Ok(Some(20)))], "its holder has moved");
     bench.command(&release(vec![1, 2, 4], false));

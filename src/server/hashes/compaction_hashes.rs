@@ -62,7 +62,7 @@ impl CompactionHashes {
 
     /// The `HashKV` result saved for the compaction at `revision`. `None` unless that compaction is recent and has been hashed.
     pub fn get(&self, revision: i64) -> Option<HashKv> {
-        lock(&self.hashes).iter().find(|hash| hash.revision == revision).copied()
+        lock(&self.hashes).iter().find(|hash| hash.revision.0 == revision).copied()
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use urd_base::error::Rejected;
-use urd_base::ids::MemberId;
+use urd_base::ids::{MemberId, Revision};
 use urd_base::limits;
 use urd_member::peer_request::{HistoryHash, Kind};
 use urd_peer::Transport;
@@ -31,7 +31,7 @@ impl Hasher {
     ) -> impl Future<Output = Result<HistoryHash, Rejected>> + use<> {
         let waiter = Arc::new(());
         let is_awaited = Arc::downgrade(&waiter);
-        let hashed = HashScan::new(view, revision).map(|mut scan| {
+        let hashed = HashScan::new(view, Revision(revision)).map(|mut scan| {
             self.0.run(move || {
                 std::iter::from_fn(|| is_awaited.upgrade())
                     .find_map(|_| scan.step(limits::HASH_SLICE_BYTES))
@@ -40,8 +40,8 @@ impl Hasher {
         async move {
             let hash = hashed?.await.expect("invariant: the work goes on while it is awaited");
             drop(waiter);
-            let compacted = hash.compact_revision;
-            let revision = hash.revision;
+            let compacted = hash.compact_revision.0;
+            let revision = hash.revision.0;
             Ok(HistoryHash { hash: hash.hash, compacted, revision })
         }
     }

@@ -15,8 +15,8 @@ use urd_engine::Engine;
 
 use super::staging::{drop_staged, take_changes};
 use super::{
-    Begin, Change, Clear, Compaction, End, Failover, Finish, Hold, Leases, Mirror, MirrorRequest,
-    Phase, Release, SetPhase, Snapshot, Source, Step, TakeOver, Unwritten, revision,
+    Begin, Clear, Compaction, End, Failover, Finish, Hold, Leases, Mirror, MirrorRequest, Phase,
+    Release, SetPhase, Snapshot, Source, Step, TakeOver, Unwritten, revision,
 };
 use crate::auth;
 use crate::change_id::ChangeId;
@@ -256,11 +256,10 @@ impl Migrator<'_> {
                 let lease = Lease { ttl: TTL_UNKNOWN, remaining: 0, granted: self.index };
                 lease::insert(writer.engine_mut(), id, &lease);
             }
-            let Change { create_revision, version, lease, .. } = &change;
-            let create_revision = Revision(*create_revision);
+            let create_revision = Revision(change.create_revision);
             let value = change.stored_value().expect("invariant: an entry's values were checked");
             has_compressed |= value.form() != Form::Plain;
-            let record = Record { create_revision, version: *version, lease: *lease, value };
+            let record = Record { create_revision, version: change.version, lease: id, value };
             writer.copy(at, &change.key, Some(&record));
         }
         if has_compressed {

@@ -37,7 +37,7 @@ impl Bench {
     fn put(&mut self, main: i64, created: i64, version: i64, lease: i64) {
         let create_revision = Revision(created);
         let value = Value::plain(b"");
-        self.append(main, Some(&Record { create_revision, version, lease, value }));
+        self.append(main, Some(&Record { create_revision, version, lease: LeaseId(lease), value }));
     }
 
     fn append(&mut self, main: i64, record: Option<&Record<'_>>) {

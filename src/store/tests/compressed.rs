@@ -1,7 +1,7 @@
 //! Compressed values in entries and checkpoints.
 
 use bytes::Bytes;
-use urd_base::ids::{Index, Term};
+use urd_base::ids::{Index, Revision, Term};
 use urd_proto::etcdserverpb::PutRequest;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_wal::disk::memory::MemoryDisk;
@@ -130,7 +130,7 @@ fn a_checkpoint_with_compressed_values_has_another_format() {
         assert_eq!(store.check(), []);
         let restored = store.publish();
         assert_eq!(restored.range(&range("a", "z")), view.range(&range("a", "z")));
-        assert_eq!(restored.hash_kv(0), view.hash_kv(0));
+        assert_eq!(restored.hash_kv(Revision(0)), view.hash_kv(Revision(0)));
         assert_eq!(Format::of(&restored), Format::of(&view));
     }
     assert_eq!(formats, [Format::V1, Format::V3, Format::V3]);

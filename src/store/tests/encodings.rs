@@ -41,7 +41,8 @@ fn records_are_read_back() {
     {
         let at = change(i64::MAX, 0);
         let value = Value::plain(b"\x80value");
-        let record = Record { create_revision: Revision(created), version, lease, value };
+        let record =
+            Record { create_revision: Revision(created), version, lease: LeaseId(lease), value };
         let mut bytes = Vec::new();
         record.write_numbers(at, &mut bytes);
         bytes.extend(b"\x80value");
@@ -53,7 +54,7 @@ fn records_are_read_back() {
 fn the_head_of_a_new_key_takes_four_bytes() {
     let mut bytes = Vec::new();
     let value = Value::plain(b"value");
-    let record = Record { create_revision: Revision(9), version: 1, lease: 0, value };
+    let record = Record { create_revision: Revision(9), version: 1, lease: LeaseId(0), value };
     record.write_head(change(9, 0), &mut bytes);
     assert_eq!(bytes, [0, 0, 1, 5]);
 }

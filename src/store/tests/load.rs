@@ -26,7 +26,12 @@ impl Changes {
         let mut changes = Vec::new();
         let all = for_each_version(view, &[], |version| {
             let put = version.value.map(|value| {
-                (value.create_revision.0, value.version, value.lease, value.value.to_bytes().into())
+                (
+                    value.create_revision.0,
+                    value.version,
+                    value.lease.0,
+                    value.value.to_bytes().into(),
+                )
             });
             let revision = (version.mod_revision.0, version.sub.into());
             changes.push(Owned { revision, key: version.key, put });
@@ -42,10 +47,10 @@ impl Changes {
             let put = put.as_ref().map(|(create_revision, version, lease, value)| Record {
                 create_revision: Revision(*create_revision),
                 version: *version,
-                lease: *lease,
+                lease: LeaseId(*lease),
                 value: Value::plain(value),
             });
-            Ok(Change { revision: *revision, key, put })
+            Ok(Change { revision: Revision(revision.0), sub: revision.1, key, put })
         })
     }
 }
@@ -72,7 +77,7 @@ fn build(
 fn contents(view: &View) -> Contents {
     let mut contents = Contents::default();
     view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
-        contents.lease(id.0, lease.ttl, lease.remaining);
+        contents.lease(id, lease.ttl, lease.remaining);
     });
     view.alarms(Default::default()).iter().for_each(|alarm| contents.alarm(alarm));
     contents
@@ -104,7 +109,7 @@ fn a_store_built_from_random_changes_has_the_same_records() {
         assert_eq!(built.check(), [], "seed {seed}");
         assert_eq!(Changes::of(&built.view()), changes, "seed {seed}");
         assert_eq!(table_keys(&built.view()), table_keys(&view), "seed {seed}");
-        assert_eq!(built.view().hash_kv(0), view.hash_kv(0));
+        assert_eq!(built.view().hash_kv(Revision(0)), view.hash_kv(Revision(0)));
     }
 }
 
@@ -123,7 +128,7 @@ fn a_live_key_whose_lease_is_gone_has_none() {
     assert_eq!(built.check(), []);
     let mut leases = Vec::new();
     let all = for_each_version(&built.view(), b"key", |version| {
-        leases.push(version.value.expect("puts only").lease);
+        leases.push(version.value.expect("puts only").lease.0);
         ControlFlow::<()>::Continue(())
     });
     // Older versions keep their leases.

@@ -1,7 +1,7 @@
 //! The members of a new cluster, their changes, and rejected changes.
 
 use urd_base::error::Rejected;
-use urd_base::ids::{Index, MemberId, Term};
+use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::version::{ETCD_CLUSTER_VERSION, FIRST, UNDERSTOOD, Version};
 use urd_proto::etcdserverpb::{
     DowngradeResponse, Member, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
@@ -169,7 +169,7 @@ fn the_hash_of_keys_does_not_cover_members() {
     ok(with.apply(&command));
     ok(without.apply(&command));
     ok(with.apply(&add(4, true)));
-    let hash = |feed: &mut Feed| feed.view().hash_kv(0).expect("the newest");
+    let hash = |feed: &mut Feed| feed.view().hash_kv(Revision(0)).expect("the newest");
     assert_eq!(hash(&mut with), hash(&mut without));
     assert_eq!(with.view().live_keys(), 1);
     with.finish();

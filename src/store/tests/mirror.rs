@@ -47,7 +47,7 @@ fn changes_after(view: &View, revision: i64) -> Vec<Change> {
             value: value.map(|it| it.value.to_bytes()).unwrap_or_default(),
             create_revision: value.map_or(0, |it| it.create_revision.0),
             version: value.map_or(0, |it| it.version),
-            lease: value.map_or(0, |it| it.lease),
+            lease: value.map_or(0, |it| it.lease.0),
             form: 0,
         }
     });
@@ -81,7 +81,7 @@ fn assert_equal(source: &mut Feed, copy: &mut Feed, at: &str) {
     assert_eq!(copy.revision(), source.revision(), "{at}");
     assert_eq!(copy.compacted(), source.compacted(), "{at}");
     assert_eq!(copy.live_keys(), source.live_keys(), "{at}");
-    assert_eq!(copy.hash_kv(0), source.hash_kv(0), "{at}");
+    assert_eq!(copy.hash_kv(Revision(0)), source.hash_kv(Revision(0)), "{at}");
     assert_eq!(ttls(&copy), ttls(&source), "{at}");
     assert!(records(&copy) == records(&source), "{at}: the records differ");
     assert_sound(&copy);

@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use fastrand::Rng;
 use prost::Message;
 use urd_base::error::Rejected;
-use urd_base::ids::LeaseId;
+use urd_base::ids::{LeaseId, Revision};
 use urd_base::limits::TXN_OPS_DEFAULT;
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{AlarmType, RangeRequest, RangeResponse, ResponseHeader, TxnRequest};
@@ -204,7 +204,11 @@ fn run(seed: u64, compresses: bool) {
             assert_eq!(parts, expected, "{at}, budget {budget}: {request:?}");
         }
         let revision = generator.rng().i64(-1..=oracle.revision() + 1);
-        assert_eq!(view.hash_kv(revision), oracle.hash_kv(revision), "{at}: hash {revision}");
+        assert_eq!(
+            view.hash_kv(Revision(revision)),
+            oracle.hash_kv(revision),
+            "{at}: hash {revision}"
+        );
         if step % 16 == 0 {
             assert_sound(&view);
         }
@@ -247,8 +251,8 @@ fn the_same_log_gives_the_same_state() {
         let lazy_view = lazy.view();
         for revision in lazy_view.compacted().0.max(1)..=lazy_view.revision().0 {
             assert_eq!(
-                eager_view.hash_kv(revision),
-                lazy_view.hash_kv(revision),
+                eager_view.hash_kv(Revision(revision)),
+                lazy_view.hash_kv(Revision(revision)),
                 "seed {seed}, revision {revision}"
             );
         }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use prost::Message;
 use urd_base::error::Rejected;
-use urd_base::ids::Index;
+use urd_base::ids::{Index, Revision};
 use urd_proto::etcdserverpb::compare::TargetUnion;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::response_op;
@@ -446,7 +446,7 @@ impl Oracle {
             change.kv.encode(&mut hashed).expect("a Vec grows");
         }
         let hash = crc32c::crc32c(&hashed);
-        Ok(HashKv { hash, compact_revision: self.compacted, revision: up_to })
+        Ok(HashKv { hash, compact_revision: Revision(self.compacted), revision: Revision(up_to) })
     }
 }
 

@@ -18,7 +18,7 @@
 use std::fmt::Write;
 
 use bytes::Bytes;
-use urd_base::ids::LeaseId;
+use urd_base::ids::{LeaseId, Revision};
 use urd_base::limits::TXN_OPS_DEFAULT;
 use urd_base::scripts;
 use urd_proto::etcdserverpb::compare::TargetUnion;
@@ -62,7 +62,7 @@ fn answer(feed: &mut Feed, block: &[&str]) -> String {
                 Err(error) => format!("error: {error}\n"),
             }
         }
-        "hash" => match feed.view().hash_kv(number(1)) {
+        "hash" => match feed.view().hash_kv(Revision(number(1))) {
             Ok(hash) => format!(
                 "{:08x} to {} compacted {}\n",
                 hash.hash, hash.revision, hash.compact_revision

@@ -2,6 +2,7 @@
 
 use bytes::BytesMut;
 use prost::Message;
+use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use super::model::{range_in_parts, range_in_slices};
@@ -144,7 +145,7 @@ fn slices_of_any_size_give_the_same_hash() {
     ok(feed.apply(&super::compact(newest / 2)));
     feed.store.run_compaction();
     let view = feed.view();
-    for revision in [newest / 2, newest - 5, newest] {
+    for revision in [newest / 2, newest - 5, newest].map(Revision) {
         let expected = view.hash_kv(revision).expect("readable");
         let mut scan = HashScan::new(view.clone(), revision).expect("readable");
         let mut steps = 1;

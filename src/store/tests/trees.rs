@@ -3,6 +3,7 @@
 use std::pin::pin;
 
 use futures_lite::future::{block_on, poll_once};
+use urd_base::ids::Revision;
 use urd_base::version::FIRST;
 use urd_wal::disk::memory::{MemoryDisk, Survival};
 
@@ -34,7 +35,7 @@ fn contents(store: &mut Store) -> impl PartialEq + std::fmt::Debug + use<> {
     let view = store.publish();
     let records = view.snapshot().cursor_at(&[]);
     let records: Vec<_> = records.map(|(key, value)| (key.to_vec(), value.to_vec())).collect();
-    (Changes::of(&view), view.hash_kv(0), records, view.snapshot().kept_changes())
+    (Changes::of(&view), view.hash_kv(Revision(0)), records, view.snapshot().kept_changes())
 }
 
 fn tree_of(feed: &Feed) -> MemoryDisk {

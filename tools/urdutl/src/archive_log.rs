@@ -175,7 +175,7 @@ fn object(time: Time, change: &Version<'_>, values: bool) -> String {
         "key": BASE64_STANDARD.encode(&change.key),
     });
     if let Some(record) = change.value {
-        (object["bytes"], object["lease"]) = (record.value.len().into(), record.lease.into());
+        (object["bytes"], object["lease"]) = (record.value.len().into(), record.lease.0.into());
         if values {
             object["value"] = record.value.with(|value| BASE64_STANDARD.encode(value)).into();
         }

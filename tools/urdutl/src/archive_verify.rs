@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_lite::future::block_on;
+use urd_base::ids::Revision;
 use urd_base::url::Url;
 use urd_client::tls;
 use urd_client::{Client, Login, Password, Source};
@@ -79,7 +80,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let keys = restored.store.view().live_keys();
     writeln!(out, "restored revision {revision} of {time} with {keys} keys")?;
     let Some((client, mut theirs)) = client.zip(theirs.transpose()?) else {
-        let hash = restored.store.view().hash_kv(0)?.hash;
+        let hash = restored.store.view().hash_kv(Revision(0))?.hash;
         return Ok(writeln!(out, "HashKV is {hash}; --endpoints compares it with the cluster")?);
     };
     if theirs.compact_revision < restored.store.view().compacted().0 {
@@ -91,8 +92,8 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         }
     }
     compact(&mut restored.store, theirs.compact_revision);
-    let own = restored.store.view().hash_kv(revision)?;
-    if (own.hash, own.compact_revision) != (theirs.hash, theirs.compact_revision) {
+    let own = restored.store.view().hash_kv(Revision(revision))?;
+    if (own.hash, own.compact_revision.0) != (theirs.hash, theirs.compact_revision) {
         return Err(Failure::damaged(format!(
             "HashKV of revision {revision} is {} in the archive, and {} in the cluster",
             own.hash, theirs.hash

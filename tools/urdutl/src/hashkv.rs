@@ -4,6 +4,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
+use urd_base::ids::Revision;
 use urd_formats::etcd::restore;
 
 use crate::backup;
@@ -42,18 +43,19 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
     let member = Member::open(&Directories { data_dir, wal_dir: args.wal_dir.clone() })?;
     let store = if args.checkpoint_only { member.store()? } else { member.replayed()? };
     check_store(&store)?;
-    let found = store.view().hash_kv(args.rev)?;
+    let found = store.view().hash_kv(Revision(args.rev))?;
     let hash = json!({
         "hash": found.hash,
-        "hash_revision": found.revision,
-        "compact_revision": found.compact_revision,
+        "hash_revision": found.revision.0,
+        "compact_revision": found.compact_revision.0,
     });
     Ok(output::print(&hash, format, out)?)
 }
 
 fn of_file(file: &Path, rev: i64) -> Result<Row, Failure> {
     let store = restore::read(&backup::open(file, false)?, 0);
-    let found = store.map_err(|error| backup::failure(file, error))?.view().hash_kv(rev)?;
+    let found =
+        store.map_err(|error| backup::failure(file, error))?.view().hash_kv(Revision(rev))?;
     let hash = found.hash;
     let revision = found.revision;
     let compacted = found.compact_revision;

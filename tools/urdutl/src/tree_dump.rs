@@ -68,7 +68,7 @@ fn write_version(version: &Version<'_>, out: &mut impl Write) -> io::Result<()> 
             " create={} version={} lease={:x} value={} bytes",
             it.create_revision,
             it.version,
-            it.lease,
+            it.lease.0,
             it.value.len()
         ),
     }

@@ -112,7 +112,7 @@ impl<M: Member> Follower<M> {
             let mut entries = Entries::new(after);
             entries.raise_source_revision(snapshot.revision);
             let mut first = Vec::new();
-            ChangeKey { main: after + 1, sub: 0, is_deletion: false }.encode(&mut first);
+            ChangeKey { main: Revision(after + 1), sub: 0, is_deletion: false }.encode(&mut first);
             for record in changes.entries_from(&first) {
                 let (key, value) = record?;
                 let Some(change) = change(key, value)? else { continue };
@@ -168,14 +168,14 @@ impl<M: Member> Follower<M> {
 /// Decodes a record of etcd's bucket `key` as a put or a deletion. `None` if the record has no user key.
 fn change(key: &[u8], value: &[u8]) -> Result<Option<Change>, Error> {
     let Some(change) = restore::change(key, value)? else { return Ok(None) };
-    let (revision, sub) = change.revision;
-    let sub = u32::try_from(sub)
+    let Revision(revision) = change.revision;
+    let sub = u32::try_from(change.sub)
         .map_err(|_| refused(buckets::KEY, key, "too many changes in a revision"))?;
     let deletion = Change { revision, sub, key: change.key.to_vec().into(), ..Change::default() };
     Ok(Some(match change.put {
         None => deletion,
         Some(Record { create_revision: Revision(create_revision), version, lease, value }) => {
-            Change { value: value.to_bytes(), create_revision, version, lease, ..deletion }
+            Change { value: value.to_bytes(), create_revision, version, lease: lease.0, ..deletion }
         }
     }))
 }

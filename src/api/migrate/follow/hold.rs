@@ -51,7 +51,8 @@ impl<M: Member> Follower<M> {
         let mut expiries = BTreeMap::new();
         let mut next_warning = Instant::now();
         loop {
-            let mut due = self.member.view().held_leases();
+            let mut due: Vec<i64> =
+                self.member.view().held_leases().iter().map(|id| id.0).collect();
             let held = due.len();
             let now = Instant::now();
             self.member.record_held(held);

@@ -59,8 +59,8 @@ fn settings(seed: u64) -> Settings {
 }
 
 fn state(store: &mut Store) -> (u32, i64) {
-    let hash = store.publish().hash_kv(0).unwrap();
-    (hash.hash, hash.compact_revision)
+    let hash = store.publish().hash_kv(Revision(0)).unwrap();
+    (hash.hash, hash.compact_revision.0)
 }
 
 impl Lab {

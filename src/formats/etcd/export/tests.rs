@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::FileExt;
 
 use urd_base::history::{History, Origin, Timeline};
-use urd_base::ids::{Index, Term};
+use urd_base::ids::{Index, Revision, Term};
 use urd_engine::Wanted;
 use urd_proto::authpb;
 use urd_proto::etcdserverpb::request_op::Request;
@@ -108,8 +108,8 @@ fn hash_kv(database: &Database, compacted: Revision) -> u32 {
     let counts = |(key, value): &&(Vec<u8>, Vec<u8>)| {
         let change = change(key);
         let can_be_read = !has_keys || newest[&user_key(value)] == change;
-        let is_at_the_mark = change.is_deletion && change.main == compacted.0;
-        change.main > compacted.0 || (can_be_read && !is_at_the_mark)
+        let is_at_the_mark = change.is_deletion && change.main == compacted;
+        change.main > compacted || (can_be_read && !is_at_the_mark)
     };
     entries.iter().filter(counts).fold(crc32c::crc32c(b"key"), |hash, (key, value)| {
         crc32c::crc32c_append(crc32c::crc32c_append(hash, key), value)
@@ -148,7 +148,7 @@ fn exports_have_the_changes_that_etcd_keeps() {
             }
             let view = feed.store.publish();
             let found = database(&view);
-            let expected = view.hash_kv(0).expect("a hash").hash;
+            let expected = view.hash_kv(Revision(0)).expect("a hash").hash;
             assert_eq!(hash_kv(&found, view.compacted()), expected, "seed {seed}");
             while !feed.store.run_compaction() {}
             let compacted = database(&feed.store.publish());
@@ -170,7 +170,10 @@ fn large_and_small_changes_are_in_order() {
     let database = database(&view);
     let changes = entries(&database, buckets::KEY);
     assert_eq!(changes.len(), 3000);
-    assert_eq!(hash_kv(&database, view.compacted()), view.hash_kv(0).expect("a hash").hash);
+    assert_eq!(
+        hash_kv(&database, view.compacted()),
+        view.hash_kv(Revision(0)).expect("a hash").hash
+    );
     let values: usize = changes.iter().map(|(key, value)| key.len() + value.len()).sum();
     let waste = database.database_bytes() as f64 / values as f64;
     assert!(waste < 1.05, "the file is {waste} times as long as its changes");
@@ -239,7 +242,7 @@ fn the_position_equals_that_of_the_view() {
     assert_eq!(buckets::number(value(buckets::meta::CONSISTENT_INDEX)), Some(3));
     assert_eq!(buckets::number(value(buckets::meta::TERM)), Some(3));
     let compacted = ChangeKey::decode(value(buckets::meta::FINISHED_COMPACTION));
-    assert_eq!(compacted, Some(ChangeKey { main: 3, sub: 0, is_deletion: false }));
+    assert_eq!(compacted, Some(ChangeKey { main: Revision(3), sub: 0, is_deletion: false }));
     let auth = entries(&database, buckets::AUTH);
     assert_eq!(
         auth,
@@ -324,7 +327,7 @@ fn a_conversion_beside_writes_and_compactions_has_the_keys_of_the_last_database(
         let Ok(store) = conversion.finish(&database(&view)) else { continue };
         finished += 1;
         assert_eq!(store.check(), [], "seed {seed}");
-        assert_eq!(store.view().hash_kv(0), view.hash_kv(0), "seed {seed}");
+        assert_eq!(store.view().hash_kv(Revision(0)), view.hash_kv(Revision(0)), "seed {seed}");
         assert_eq!(store.view().live_keys(), view.live_keys(), "seed {seed}");
     }
     assert!(restarts > 10 && finished > 30, "{restarts} restarts, {finished} finished");

@@ -522,7 +522,7 @@ impl Group {
         let running = self.members_running();
         let mut states = running.iter().map(|id| {
             let view = self.driver(*id).publish();
-            (view.applied(), view.revision(), view.hash_kv(0).expect("a hash"))
+            (view.applied(), view.revision(), view.hash_kv(Revision(0)).expect("a hash"))
         });
         let first = states.next().expect("a running member");
         for (other, id) in states.zip(&running[1..]) {

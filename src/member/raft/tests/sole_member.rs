@@ -458,7 +458,7 @@ fn an_offline_replay_gives_the_same_store_as_a_restart() {
         driver.propose(put(proposal), proposal).unwrap();
         settle(&mut driver);
     }
-    let hash = driver.publish().hash_kv(0).unwrap();
+    let hash = driver.publish().hash_kv(Revision(0)).unwrap();
     drop(driver);
     let offline = block_on(Offline::open(disk)).unwrap();
     let entries = offline.entries();
@@ -467,7 +467,7 @@ fn an_offline_replay_gives_the_same_store_as_a_restart() {
     let hard_state = replay::hard_state(&entries, offline.hard_state(), &store).unwrap();
     assert!((1..entries.last()).contains(&hard_state.commit), "{hard_state:?}");
     replay::replay_all(&entries, hard_state.commit, MemberId(1), &mut store).unwrap();
-    assert_eq!(store.view().hash_kv(0).unwrap(), hash);
+    assert_eq!(store.view().hash_kv(Revision(0)).unwrap(), hash);
     assert_eq!(store.applied().0, entries.last());
     // The log's member is not the sole voter: another leader may have replaced the uncommitted entries.
     let mut store = first_store();

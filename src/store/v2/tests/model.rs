@@ -192,7 +192,7 @@ fn outcomes(seed: u64, publish: impl Fn(usize) -> bool) -> (Vec<String>, u32, u3
     assert_eq!(store.check(), []);
     assert_eq!(view.revision(), Revision(1), "v3 knows nothing of it");
     let all = TreeHash::new(view.clone()).step(usize::MAX).expect("there is no bound");
-    (outcomes, all, view.hash_kv(0).expect("the newest").hash)
+    (outcomes, all, view.hash_kv(Revision(0)).expect("the newest").hash)
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn the_same_entries_give_the_same_data() {
         let each = outcomes(seed, |_| true);
         assert_eq!(outcomes(seed, |nth| nth % 7 == 0), each);
         assert_eq!(outcomes(seed, |_| false), each);
-        let empty = Store::new().publish().hash_kv(0).expect("the newest").hash;
+        let empty = Store::new().publish().hash_kv(Revision(0)).expect("the newest").hash;
         assert_eq!(each.2, empty, "v3's hash covers v3's keys alone");
     }
 }

@@ -4,6 +4,7 @@
 
 use bytes::BytesMut;
 use urd_base::history::{History, Origin, Timeline};
+use urd_base::ids::Revision;
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::export::Plan;
 use urd_formats::etcd::restore;
@@ -53,7 +54,7 @@ fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
             }
             if is_whole {
                 assert!(faults.is_empty(), "the restored store is inconsistent: {faults:?}");
-                let found = store.view().hash_kv(0).expect("the newest revision").hash;
+                let found = store.view().hash_kv(Revision(0)).expect("the newest revision").hash;
                 assert_eq!(found, set.hash, "the restored store has other contents");
             }
         }
@@ -85,7 +86,7 @@ fn write(entries: usize) -> Set {
     samples::fill(&mut store, entries);
     store.restore_history(&History::new(Origin(1), Timeline(2)));
     let view = store.publish();
-    let hash = view.hash_kv(0).expect("the newest revision").hash;
+    let hash = view.hash_kv(Revision(0)).expect("the newest revision").hash;
     let mut plan = Plan::new(view);
     while !plan.step(usize::MAX / 2) {}
     let mut export = plan.finish();

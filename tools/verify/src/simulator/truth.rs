@@ -31,7 +31,8 @@ impl Truth {
         if !index.0.is_multiple_of(COMPARE_EVERY) {
             return Ok(());
         }
-        let hash = view.hash_kv(0).map_err(|error| format!("member {member}: {error}"))?.hash;
+        let hash =
+            view.hash_kv(Revision(0)).map_err(|error| format!("member {member}: {error}"))?.hash;
         let hash = [hash, view.v2_hash()];
         let found = (member, view.revision(), hash);
         let (other, revision, expected) = *self.states.entry(index).or_insert(found);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use urd_base::history::History;
-use urd_base::ids::{Index, LeaseId};
+use urd_base::ids::{Index, LeaseId, Revision};
 use urd_store::View;
 
 /// Identifies the data after an entry. It does not depend on how far the engine's background work has come.
@@ -19,7 +19,7 @@ impl State {
         let mut hasher = DefaultHasher::new();
         view.term().hash(&mut hasher);
         view.revision().hash(&mut hasher);
-        view.hash_kv(0).ok().map(|kv| (kv.hash, kv.compact_revision)).hash(&mut hasher);
+        view.hash_kv(Revision(0)).ok().map(|kv| (kv.hash, kv.compact_revision)).hash(&mut hasher);
         view.v2_hash().hash(&mut hasher);
         view.auth().revision().hash(&mut hasher);
         view.auth().users().for_each(|user| user.name().hash(&mut hasher));

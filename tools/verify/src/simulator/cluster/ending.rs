@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use urd_base::ids::Index;
+use urd_base::ids::{Index, Revision};
 use urd_proto::etcdserverpb::AlarmType;
 
 use super::super::settings::{MILLISECOND, SECOND, Time};
@@ -161,7 +161,7 @@ impl Cluster {
         for (id, member) in &self.members {
             let Some(process) = &member.process else { continue };
             let view = &process.view;
-            let hash = view.hash_kv(0).map_err(|error| error.to_string())?.hash;
+            let hash = view.hash_kv(Revision(0)).map_err(|error| error.to_string())?.hash;
             let hash = [hash, view.v2_hash()];
             let (other, expected) = *states.entry(view.applied()).or_insert((*id, hash));
             if hash != expected {

@@ -5,6 +5,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use urd_base::history::{Origin, Timeline};
+use urd_base::ids::Revision;
 use urd_store::View;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -165,5 +166,5 @@ impl Checks {
 }
 
 fn hash(view: &View, revision: i64) -> Option<u32> {
-    view.hash_kv(revision).ok().map(|found| found.hash)
+    view.hash_kv(Revision(revision)).ok().map(|found| found.hash)
 }
