@@ -46,3 +46,8 @@ pub async fn read_checkpoint_file<D: ReadDisk>(
 pub async fn downgrade<D: Disk>(disk: &D, view: &View) -> Result<(), Failure> {
     tree::downgrade(disk, view).await
 }
+
+/// Whether the store's directory has the format of release 0.1.0, which [`downgrade`] writes and [`open`] converts.
+pub async fn is_downgraded<D: ReadDisk>(disk: &D) -> Result<bool, Failure> {
+    tree::is_in(disk).await
+}

@@ -10,7 +10,9 @@ mod send;
 
 pub use urd_engine::{CHECKPOINT_FILE, Failure};
 
-pub use self::directory::{downgrade, open, open_in_steps, read, read_checkpoint_file};
+pub use self::directory::{
+    downgrade, is_downgraded, open, open_in_steps, read, read_checkpoint_file,
+};
 pub use self::receive::Import;
 pub use self::send::Stream;
 pub use crate::tree::CheckpointFile;

@@ -29,7 +29,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     if member.identity()?.is_none() {
         return Err(Failure::Unusable(format!("{place} has no member of Urd")));
     }
-    if block_on(urd_engine::is_tree(&ReadOnlyDisk::new(&member.tree_dir)))? {
+    if block_on(storage::is_downgraded(&ReadOnlyDisk::new(&member.tree_dir)))? {
         // The store already has the earlier release's format. Remove newer-format files that an interrupted downgrade has left.
         member.change_store(async |disk| Ok(urd_engine::remove_files(disk).await?))?;
     } else {
@@ -42,7 +42,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         }
         let store = member.store()?;
         check_store(&store)?;
-        // Only release 0.1.0 needs a tree, and only in place of a checkpoint. Without one, all data are in the log.
+        // Only release 0.1.0 needs its format, and only in place of a checkpoint. Without one, all data are in the log.
         if !version.has(Feature::FileSnapshots) && store.statistics().checkpoint > 0 {
             member.change_store(async |disk| Ok(storage::downgrade(disk, &store.view()).await?))?;
         }
