@@ -149,7 +149,7 @@ pub trait Upkeep: Tasks {
     /// The state of the defragmentation for which `defragment` returned `number`.
     fn defragmentation_status(&self, number: u64) -> DefragmentationStatus;
     /// The `HashKV` result recorded for the compaction at `revision`. `None` unless that is one of the last compactions.
-    fn compaction_hash(&self, revision: i64) -> Option<HashKv>;
+    fn compaction_hash(&self, revision: Revision) -> Option<HashKv>;
     fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>>;
     /// The members that this one refuses for their history or their disk, each with the explanation.
     fn conflicts(&self) -> Vec<(MemberId, String)>;

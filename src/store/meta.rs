@@ -16,6 +16,13 @@ use urd_base::limits::NUMBER_MAX;
 
 const META_BYTES: usize = 5 * 8;
 
+/// Index and term of the last raft entry that a view or a checkpoint contains.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Stamp {
+    pub index: Index,
+    pub term: Term,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meta {
     pub(super) applied: Index,
@@ -63,12 +70,12 @@ impl Meta {
             compacted: Revision(i64::from_be_bytes(compacted)),
             finished_compaction: Revision(i64::from_be_bytes(finished_compaction)),
         };
-        meta.is_sound().then_some(meta)
+        if meta.is_sound() { Some(meta) } else { None }
     }
 
     /// The revision that a request for `revision` reads; 0 or less means the newest.
-    pub(super) fn readable(&self, revision: i64) -> Result<Revision, Rejected> {
-        match Revision(revision) {
+    pub(super) fn readable(&self, revision: Revision) -> Result<Revision, Rejected> {
+        match revision {
             future if future > self.revision => Err(Rejected::FutureRevision),
             Revision(..=0) => Ok(self.revision),
             old if old < self.compacted => Err(Rejected::Compacted),

@@ -209,10 +209,10 @@ pub(super) async fn hash_history<N: Upkeep>(
 ) -> Result<HashKvResponse, Status> {
     let published = node.published();
     let start = Instant::now();
-    let hash = match node.compaction_hash(revision.0) {
+    let hash = match node.compaction_hash(revision) {
         Some(hash) => hash,
         None => {
-            let mut scan = HashScan::new(published.view.clone(), revision.0)?;
+            let mut scan = HashScan::new(published.view.clone(), revision)?;
             in_slices(node, share, move || scan.step(limits::HASH_SLICE_BYTES)).await
         }
     };
@@ -220,8 +220,8 @@ pub(super) async fn hash_history<N: Upkeep>(
     Ok(HashKvResponse {
         header: Some(node.header(&published)),
         hash: hash.hash,
-        compact_revision: hash.compact_revision,
-        hash_revision: hash.revision,
+        compact_revision: hash.compact_revision.0,
+        hash_revision: hash.revision.0,
     })
 }
 

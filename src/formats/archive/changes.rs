@@ -40,7 +40,8 @@ impl Window {
 /// Replays `span`, a gapless range of the archive, and calls `each` for every key change in `window`. If `each` returns `Break`,
 /// stops and returns that value. `scratch` is an empty directory with space for the restored store.
 pub async fn for_each_change<D: Disk, B>(
-    (archive, span): (&Source, &Span),
+    archive: &Source,
+    span: &Span,
     window: &Window,
     scratch: D,
     mut each: impl FnMut(Time, Version<'_>) -> ControlFlow<B>,
@@ -53,13 +54,14 @@ pub async fn for_each_change<D: Disk, B>(
         let first = Revision(before.0 + 1).max(*window.revisions.start());
         before = store.revision();
         if window.times.contains(&time) {
-            broken = store.for_each_change(first, |change| each(time, change)).break_value();
+            broken =
+                urd_store::for_each_change(store, first, |change| each(time, change)).break_value();
         }
         broken.is_none() && time <= *window.times.end()
     };
     let target = Target::Revision(*window.revisions.end());
     for log in &logs {
-        if !restored.apply_log((archive, log), target, &mut applied).await? {
+        if !restored.apply_log(archive, log, target, &mut applied).await? {
             break;
         }
     }

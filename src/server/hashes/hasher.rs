@@ -28,7 +28,7 @@ impl Hasher {
     ) -> impl Future<Output = Result<HistoryHash, Rejected>> + use<> {
         let waiter = Arc::new(());
         let is_awaited = Arc::downgrade(&waiter);
-        let hashed = HashScan::new(view, revision.0).map(|mut scan| {
+        let hashed = HashScan::new(view, revision).map(|mut scan| {
             self.0.run(move || {
                 std::iter::from_fn(|| is_awaited.upgrade())
                     .find_map(|_| scan.step(limits::HASH_SLICE_BYTES))
@@ -37,8 +37,8 @@ impl Hasher {
         async move {
             let hash = hashed?.await.expect("invariant: the work goes on while it is awaited");
             drop(waiter);
-            let compacted = Revision(hash.compact_revision);
-            let revision = Revision(hash.revision);
+            let compacted = hash.compact_revision;
+            let revision = hash.revision;
             Ok(HistoryHash { hash: hash.hash, compacted, revision })
         }
     }

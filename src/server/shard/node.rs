@@ -241,8 +241,8 @@ impl Upkeep for Shard {
         self.shared.defragmentations.status(number)
     }
 
-    fn compaction_hash(&self, revision: i64) -> Option<HashKv> {
-        self.shared.compaction_hashes.get(Revision(revision))
+    fn compaction_hash(&self, revision: Revision) -> Option<HashKv> {
+        self.shared.compaction_hashes.get(revision)
     }
 
     fn conflicts(&self) -> Vec<(MemberId, String)> {

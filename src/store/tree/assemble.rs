@@ -15,20 +15,21 @@
 //!
 //! [`import`](super::import) writes the pages.
 
-use urd_base::ids::PageId;
 use urd_base::limits::RECEIVED_NUMBER_MAX;
 use urd_engine::Failure;
 
 use super::cell::{CellKey, CellValue, RunRef};
 use super::damage::{Damage, Mismatch, ensure, show};
-use super::file::{META_PAGES, Meta, Stamp};
+use super::file::{META_PAGES, Meta};
 use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES, PAGES_MAX, seal, u32_at, u64_at, verify};
 use super::page::{BRANCH_KEY_BYTES_MAX, KIND_AT, KIND_RUN, Kind, LEAF_KEY_BYTES_MAX, Node};
+use super::page_id::PageId;
 use super::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, run_pages, write_run};
 use super::stream::{
     self, CHUNK_BYTES, CHUNK_HEAD_BYTES, END_BYTES, END_CRC_AT, HEADER_BYTES, Header,
 };
 use super::untrusted;
+use crate::meta::Stamp;
 
 /// Length limit of a key or value in a received B+tree, well above the size of the largest request.
 pub(super) const RUN_BYTES_MAX: usize = 64 << 20;
@@ -114,11 +115,13 @@ impl Assembly {
 
     /// Returns the bitmap of free pages, which ends the tree's file, and the meta page. Fails if the snapshot is incomplete.
     pub(super) fn finish(&self) -> Result<(Vec<u8>, Meta), Failure> {
-        let tree = self.builder.as_ref().filter(|_| self.is_ended);
-        let Some((builder, root)) = tree.and_then(|builder| Some((builder, builder.root?))) else {
-            let begin = self.intake.offset();
-            let wrong = Mismatch::new("the rest of the stream", "no more chunks");
-            return Err(self.error(begin, &wrong.into()));
+        let (builder, root) = match &self.builder {
+            Some(builder @ Builder { root: Some(root), .. }) if self.is_ended => (builder, *root),
+            _ => {
+                let begin = self.intake.offset();
+                let wrong = Mismatch::new("the rest of the stream", "no more chunks");
+                return Err(self.error(begin, &wrong.into()));
+            }
         };
         let header = &builder.header;
         let free = builder.next;
@@ -329,7 +332,8 @@ impl Builder {
         };
         ensure!(fits, page, format!("{expected} at depth {depth}"), "the other");
         let needed = match node.kind() {
-            Kind::Leaf => usize::from(depth > 1),
+            Kind::Leaf if depth > 1 => 1,
+            Kind::Leaf => 0,
             Kind::Branch if depth > 1 => 1,
             Kind::Branch => 2,
         };
@@ -485,6 +489,6 @@ impl Order {
 }
 
 /// File offset of the first page after the meta pages.
-pub(crate) const BEGIN_BYTES: u64 = FIRST_PAGE.0 * PAGE_BYTES as u64;
+pub(super) const BEGIN_BYTES: u64 = FIRST_PAGE.0 * PAGE_BYTES as u64;
 
 const _: () = assert!(FIRST_PAGE.0 == META_PAGES);

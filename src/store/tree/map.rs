@@ -5,11 +5,11 @@ use std::io;
 use std::path::Path;
 
 use memmap2::Mmap;
-use urd_base::ids::PageId;
 
 use super::damage::{Damage, Mismatch};
 use super::layout::{PAGE_BYTES, PAGES_MAX, u32_at, u64_at, verify};
 use super::page::{BODY_BYTES, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_RUN, Node, VERSION_AT};
+use super::page_id::PageId;
 use super::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, run_pages};
 
 /// The type of page that a reference expects: a tree node, or overflow pages.
@@ -126,7 +126,10 @@ impl Map {
 
     /// The bytes of the tree's meta page with the page id `place`. `None` if the file ends before it.
     pub(super) fn meta_page(&self, place: PageId) -> Option<&[u8]> {
-        (place < self.end()).then(|| self.pages(place, 1))
+        if place >= self.end() {
+            return None;
+        }
+        Some(self.pages(place, 1))
     }
 
     fn header(&self, id: PageId) -> Header<'_> {

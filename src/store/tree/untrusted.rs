@@ -6,8 +6,6 @@
 //!
 //! This module checks each page alone. `assemble` checks how keys and pages fit together.
 
-use urd_base::ids::PageId;
-
 use super::cell::{
     BRANCH_HEAD_BYTES, FLAG_COUNTED, FLAG_KEY_IN_RUN, FLAG_VALUE_IN_RUN, KEY_LEN_AT,
     KEY_PREFIX_BYTES, LEAF_HEAD_BYTES, RUN_REF_BYTES, VALUE_LEN_AT,
@@ -19,6 +17,7 @@ use super::page::{
     HOLES_AT, Head, KIND_AT, KIND_BRANCH, KIND_LEAF, Kind, Node, SLOT_BYTES, SLOT_OFFSET_AT,
     USABLE_BYTES,
 };
+use super::page_id::PageId;
 
 /// Validates the leaf or branch in `body`, without looking at other pages. `page` is its id, for error messages.
 pub(super) fn node(page: PageId, body: &[u8; BODY_BYTES]) -> Result<Box<Node>, Damage> {
@@ -46,10 +45,13 @@ pub(super) fn node(page: PageId, body: &[u8; BODY_BYTES]) -> Result<Box<Node>, D
     ensure!(gap + holes <= USABLE_BYTES, page, "holes within the page", holes);
     for cell in 0..cells {
         let at = u16_at(body, HEADER_BYTES + cell * SLOT_BYTES + SLOT_OFFSET_AT);
-        let bytes = body.get(at..).filter(|_| at >= start);
-        let bytes = bytes.ok_or_else(|| {
-            Damage::new(page, format!("a cell from {start} on, up to {BODY_BYTES}"), at)
-        })?;
+        let bytes = match body.get(at..) {
+            Some(bytes) if at >= start => bytes,
+            _ => {
+                let expected = format!("a cell from {start} on, up to {BODY_BYTES}");
+                return Err(Damage::new(page, expected, at));
+            }
+        };
         if kind == KIND_LEAF { leaf_cell(page, bytes)? } else { branch_cell(page, bytes)? }
     }
     let node = Box::new(Node::from_body(*body));

@@ -139,7 +139,7 @@ fn print_span(
         };
         writeln!(out, "{line}").map_or_else(ControlFlow::Break, ControlFlow::Continue)
     };
-    let failed = block_on(for_each_change((archive, span), window, disk, print))?;
+    let failed = block_on(for_each_change(archive, span, window, disk, print))?;
     failed.map_or(Ok(()), |error| Err(error.into()))
 }
 
@@ -182,7 +182,7 @@ fn object(time: Time, change: &Version<'_>, values: bool) -> String {
     });
     if let Some(record) = change.value {
         object["bytes"] = record.value.len().into();
-        object["lease"] = record.lease.into();
+        object["lease"] = record.lease.0.into();
         if values {
             object["value"] = record.value.with(|value| BASE64_STANDARD.encode(value)).into();
         }

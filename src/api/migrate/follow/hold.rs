@@ -52,8 +52,7 @@ impl<M: Member> Follower<M> {
         let mut expiries = BTreeMap::new();
         let mut next_warning = Instant::now();
         loop {
-            let mut due: Vec<LeaseId> =
-                self.member.view().held_leases().into_iter().map(LeaseId).collect();
+            let mut due = self.member.view().held_leases();
             let held = due.len();
             let now = Instant::now();
             self.member.record_held(held);

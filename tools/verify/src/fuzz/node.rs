@@ -369,7 +369,7 @@ impl Upkeep for Member {
         DefragmentationStatus::Done
     }
 
-    fn compaction_hash(&self, _: i64) -> Option<HashKv> {
+    fn compaction_hash(&self, _: urd_base::ids::Revision) -> Option<HashKv> {
         None
     }
 
