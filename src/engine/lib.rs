@@ -12,7 +12,7 @@
 //! New segments and runs are in memory. All other work is a [`Job`], which [`Engine::next_job`] chooses, the owner runs, and
 //! [`Engine::finish`] takes back: a checkpoint, a merge of runs, a compaction, or a rewrite of segments.
 //! [`Export`] and [`Import`] copy a snapshot to another directory. `docs/storage.md` explains the design, and `FORMAT.md` has the
-//! bytes.
+//! bytes. [`Sizes`] has the thresholds of the writer and the jobs.
 //!
 //! # What it may know
 //!
@@ -32,6 +32,7 @@
 mod blob;
 mod change;
 mod check;
+mod choice;
 mod cpu;
 mod damage;
 mod directory;
@@ -50,6 +51,7 @@ mod run;
 mod salvage;
 mod schedule;
 mod scrub;
+mod sizes;
 mod staging;
 #[cfg(test)]
 mod tests;
@@ -57,8 +59,11 @@ mod transfer;
 
 pub use blob::allow_rechecks;
 pub use change::ChangeId;
+pub use choice::Wanted;
 pub use damage::{Damage, Observer, observe};
-pub use directory::{CHECKPOINT_FILE, Failure, is_tree, remove, remove_files, replace};
+pub use directory::{
+    CHECKPOINT_FILE, Failure, has_trailer, is_data_file, remove, remove_files, replace,
+};
 pub use engine::{Engine, InsertionPoint};
 pub use history::{Change, Changes, Replaced};
 pub use index::{Count, Cursor, Direction, Found, Keys};
@@ -67,8 +72,9 @@ pub use open::{open, read};
 pub use reader::{Reader, Snapshot, Statistics};
 pub use run::{Entry, Residence};
 pub use salvage::{Replacements, Salvage};
-pub use schedule::{Finished, Wanted};
+pub use schedule::Finished;
 pub use scrub::{StoredFile, verify_file};
+pub use sizes::Sizes;
 pub use staging::Incoming;
 pub use transfer::{CHUNK_BYTES, Export, Import};
 pub use urd_wal::disk::Disk;

@@ -4,28 +4,29 @@ use std::sync::Arc;
 
 use crate::blob::{Blob, Checked, FileId, Sealer};
 use crate::damage::Damage;
-use crate::history::{History, Marks, Part, Segment};
+use crate::history::{DeadRecords, History, HistoryPart, Segment};
 use crate::index::Index;
-use crate::numbers::{Input, put_numbers};
-use crate::output::Role;
+use crate::numbers::{ByteReader, put_numbers};
+use crate::output::FileRole;
 use crate::reader::Reader;
 use crate::run::Run;
+use crate::sizes::Sizes;
 
 /// A manifest's first bytes. The tree files of 0.1.0 begin the same way, so 0.1.0 recognizes a manifest as a newer format.
 pub(crate) const MAGIC: [u8; 8] = *b"urd-tree";
 pub(crate) const FORMAT: u32 = 4;
 
 #[derive(Clone)]
-pub(crate) struct Listed {
-    pub(crate) role: Role,
+pub(crate) struct ListedFile {
+    pub(crate) role: FileRole,
     pub(crate) id: FileId,
-    pub(crate) marks: Option<Arc<Marks>>,
+    pub(crate) dead: Option<Arc<DeadRecords>>,
 }
 
 #[derive(Clone, Default)]
 pub(crate) struct Manifest {
     /// The checkpoint's files, grouped by kind (history, keys, tables), the oldest first in each group.
-    pub(crate) files: Vec<Listed>,
+    pub(crate) files: Vec<ListedFile>,
     /// The checkpoint's sequence number within its directory.
     pub(crate) number: u64,
     compacted_before: u64,
@@ -35,17 +36,18 @@ pub(crate) struct Manifest {
 
 /// The format version in the first bytes of a checkpoint file. `None` without the magic bytes.
 pub(crate) fn format(beginning: &[u8]) -> Option<u32> {
-    Input(beginning.strip_prefix(&MAGIC)?).u32()
+    ByteReader(beginning.strip_prefix(&MAGIC)?).u32()
 }
 
 impl Manifest {
     /// A manifest that has the counters of `data` and lists its files. Runs and segments in memory are left out.
     pub(crate) fn of(data: &Reader) -> Self {
-        let segments = data.history.parts().map(|it| (Role::History, &it.segment.blob, &it.marks));
-        let keys = data.keys.runs.iter().map(|run| (Role::Keys, &run.blob, &None));
-        let tables = data.tables.runs.iter().map(|run| (Role::Tables, &run.blob, &None));
-        let files = segments.chain(keys).chain(tables).filter_map(|(role, blob, marks)| {
-            Some(Listed { role, id: blob.file()?, marks: marks.clone() })
+        let segments =
+            data.history.parts().map(|it| (FileRole::History, &it.segment.blob, &it.dead));
+        let keys = data.keys.runs.iter().map(|run| (FileRole::Keys, &run.blob, &None));
+        let tables = data.tables.runs.iter().map(|run| (FileRole::Tables, &run.blob, &None));
+        let files = segments.chain(keys).chain(tables).filter_map(|(role, blob, dead)| {
+            Some(ListedFile { role, id: blob.file()?, dead: dead.clone() })
         });
         let History { compacted_before, kept_bytes, .. } = data.history;
         let files = files.collect();
@@ -54,9 +56,9 @@ impl Manifest {
     }
 
     /// Lists a file as the newest one of its `role`.
-    pub(crate) fn add(&mut self, role: Role, id: FileId) {
+    pub(crate) fn add(&mut self, role: FileRole, id: FileId) {
         let position = self.files.partition_point(|listed| listed.role <= role);
-        self.files.insert(position, Listed { role, id, marks: None });
+        self.files.insert(position, ListedFile { role, id, dead: None });
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -67,8 +69,8 @@ impl Manifest {
             &[self.number, self.compacted_before, self.kept_bytes, self.table_bytes, count],
         );
         let none = Arc::default();
-        for Listed { role, id, marks } in &self.files {
-            let Marks { bits, bytes, .. } = &**marks.as_ref().unwrap_or(&none);
+        for ListedFile { role, id, dead } in &self.files {
+            let DeadRecords { bits, bytes, .. } = &**dead.as_ref().unwrap_or(&none);
             let fingerprint = id.fingerprint.into();
             let words = bits.len() as u64;
             put_numbers(
@@ -82,19 +84,25 @@ impl Manifest {
 
     pub(crate) fn decode(blob: &Blob) -> Checked<Self> {
         let body = blob.verified(0..blob.len())?;
-        let decode = || {
-            let mut input = Input(body.get(12..).filter(|_| format(body) == Some(FORMAT))?);
-            let [number, compacted_before, kept_bytes, table_bytes, count] = input.numbers()?;
-            let files = (0..count).map(|_| listed(&mut input)).collect::<Option<Vec<_>>>()?;
-            let is_sound = input.0.is_empty()
-                && number.max(compacted_before).max(kept_bytes).max(table_bytes) < 1 << 63;
-            let is_sound = is_sound && files.is_sorted_by_key(|listed| listed.role);
-            is_sound.then_some(Self { files, number, compacted_before, kept_bytes, table_bytes })
-        };
         // Encode the manifest again and compare the bytes, to verify the padding and the trailer, which no page checksum covers.
-        decode()
-            .filter(|manifest| manifest.encode() == blob.all())
-            .ok_or_else(|| blob.damage(0, "the list of files is invalid"))
+        match Self::decode_body(body) {
+            Some(manifest) if manifest.encode() == blob.all() => Ok(manifest),
+            _ => Err(blob.damage(0, "the list of files is invalid")),
+        }
+    }
+
+    fn decode_body(body: &[u8]) -> Option<Self> {
+        if format(body) != Some(FORMAT) {
+            return None;
+        }
+        let mut input = ByteReader(body.get(12..)?);
+        let [number, compacted_before, kept_bytes, table_bytes, count] = input.numbers()?;
+        let files = (0..count).map(|_| listed(&mut input)).collect::<Option<Vec<_>>>()?;
+        let largest = number.max(compacted_before).max(kept_bytes).max(table_bytes);
+        if !input.0.is_empty() || largest >= 1 << 63 || !files.is_sorted_by_key(|file| file.role) {
+            return None;
+        }
+        Some(Self { files, number, compacted_before, kept_bytes, table_bytes })
     }
 
     /// Builds a reader from `blobs`, the files that this manifest lists. `own` is the manifest's file, for error messages. Skips
@@ -105,19 +113,29 @@ impl Manifest {
         blobs: Vec<Blob>,
         mut on_damage: impl FnMut(Box<Damage>) -> Checked<()>,
     ) -> Checked<Reader> {
-        let mut parts = Vec::<Part>::new();
+        let mut parts = Vec::<HistoryPart>::new();
         let mut keys = Vec::new();
         let mut tables = Vec::new();
+        let mut add = |listed: &ListedFile, blob: Blob| {
+            if blob.file() != Some(listed.id) {
+                return Err(blob.damage(blob.len(), "it is not the file that the checkpoint lists"));
+            }
+            if listed.role == FileRole::History {
+                let part = part(listed, blob, parts.last())?;
+                parts.push(part);
+                return Ok(());
+            }
+            let run = Run::open(blob)?;
+            if !run.is_empty() {
+                let runs = if listed.role == FileRole::Keys { &mut keys } else { &mut tables };
+                runs.push(Arc::new(run));
+            }
+            Ok(())
+        };
         for (listed, blob) in self.files.iter().zip(blobs) {
-            let runs = if listed.role == Role::Keys { &mut keys } else { &mut tables };
-            let added = if blob.file() != Some(listed.id) {
-                Err(blob.damage(blob.len(), "it is not the file that the checkpoint lists"))
-            } else if listed.role == Role::History {
-                part(listed, blob, parts.last()).map(|part| parts.push(part))
-            } else {
-                Run::open(blob).map(|run| runs.extend((!run.is_empty()).then(|| Arc::new(run))))
-            };
-            added.or_else(&mut on_damage)?;
+            if let Err(damage) = add(listed, blob) {
+                on_damage(damage)?;
+            }
         }
         let index = |runs| Index::of(runs).ok_or_else(|| own.damage(0, "a run is missing"));
         Ok(Reader {
@@ -126,33 +144,40 @@ impl Manifest {
             history: History::of(parts, self.kept_bytes, self.compacted_before),
             table_bytes: self.table_bytes,
             expects_scattered_reads: Arc::default(),
+            sizes: Sizes::default(),
         })
     }
 }
 
-fn part(listed: &Listed, blob: Blob, before: Option<&Part>) -> Checked<Part> {
-    let mut part = Part::new(Segment::open(blob)?);
+fn part(listed: &ListedFile, blob: Blob, before: Option<&HistoryPart>) -> Checked<HistoryPart> {
+    let mut part = HistoryPart::new(Segment::open(blob)?);
     let segment = &part.segment;
     let records = part.segment.records().len();
-    let fits = |marks: &Arc<Marks>| {
-        marks.bits.len() == records.div_ceil(64)
-            && marks.count < records as u64
-            && marks.bytes < segment.blob.len() as u64
+    let fits = |dead: &Arc<DeadRecords>| {
+        dead.bits.len() == records.div_ceil(64)
+            && dead.count < records as u64
+            && dead.bytes < segment.blob.len() as u64
     };
     let follows = before.is_none_or(|before| before.segment.last < segment.first);
-    if !follows || !listed.marks.as_ref().is_none_or(fits) {
+    if !follows || !listed.dead.as_ref().is_none_or(fits) {
         return Err(segment.blob.damage(0, "it does not fit its place in the checkpoint"));
     }
-    part.marks.clone_from(&listed.marks);
+    part.dead.clone_from(&listed.dead);
     Ok(part)
 }
 
-fn listed(input: &mut Input<'_>) -> Option<Listed> {
+fn listed(input: &mut ByteReader<'_>) -> Option<ListedFile> {
     let [role, number, bytes, fingerprint, dead_bytes, words] = input.numbers()?;
-    let role = *Role::ALL.get(usize::try_from(role).ok()?)?;
+    if number >= 1 << 63 {
+        return None;
+    }
+    let role = *FileRole::ALL.get(usize::try_from(role).ok()?)?;
     let id = FileId { number, bytes, fingerprint: fingerprint.try_into().ok()? };
+    if words == 0 {
+        return Some(ListedFile { role, id, dead: None });
+    }
     let bits = (0..words).map(|_| input.u64()).collect::<Option<Vec<_>>>()?;
     let count = bits.iter().map(|word| u64::from(word.count_ones())).sum();
-    let marks = (words > 0).then(|| Arc::new(Marks { bits, count, bytes: dead_bytes }));
-    (number < 1 << 63).then_some(Listed { role, id, marks })
+    let dead = DeadRecords { bits, count, bytes: dead_bytes };
+    Some(ListedFile { role, id, dead: Some(Arc::new(dead)) })
 }

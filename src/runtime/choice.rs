@@ -116,9 +116,13 @@ impl Choice {
 
     /// Advice for the operator on how to enable io_uring. `None` if it is in use.
     pub fn advice(&self) -> Option<String> {
-        let chosen = || "--io=epoll is set: --io=auto uses io_uring where it is allowed".to_owned();
-        (self.io == Io::Epoll)
-            .then(|| self.obstacle.as_ref().map_or_else(chosen, NoRing::to_string))
+        if self.io != Io::Epoll {
+            return None;
+        }
+        Some(match &self.obstacle {
+            Some(obstacle) => obstacle.to_string(),
+            None => "--io=epoll is set: --io=auto uses io_uring where it is allowed".to_owned(),
+        })
     }
 
     fn log(&self) {
@@ -128,7 +132,7 @@ impl Choice {
             (Some(uses), _) => tracing::info!(%io, %uses, "running on io_uring"),
             (None, None) => tracing::info!(%io, advice, "running on epoll"),
             (None, Some(_)) => {
-                tracing::warn!(%io, advice, "running on epoll, which is as durable as io_uring but slower");
+                tracing::warn!(%io, advice, "running on epoll, which is as durable as io_uring and about as fast");
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::io;
 
 use thiserror::Error;
-use urd_base::ids::MemberId;
+use urd_base::ids::{MemberId, Revision};
 use urd_base::ownership;
 use urd_member::Failure;
 use urd_member::raft::Fatal;
@@ -18,7 +18,7 @@ pub enum RunError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(transparent)]
-    TakeOver(#[from] super::takeover::Error),
+    TakeOver(#[from] super::takeover::error::Error),
     #[error(transparent)]
     System(SystemError),
     #[error(transparent)]
@@ -101,7 +101,7 @@ pub enum RunError {
          (InitialCorruptCheck). Remove the member with the wrong data from the cluster and add it again with empty \
          directories, or restore all members from the same backup"
     )]
-    OtherData { own: MemberId, members: String, revision: i64 },
+    OtherData { own: MemberId, members: String, revision: Revision },
     #[error("cannot repair this member's files: {0}")]
     Repair(String),
     #[error(
@@ -117,7 +117,7 @@ pub enum RunError {
         "this member has data of its own (revision {revision}), and --migrate-from begins with an empty cluster: leave it \
          out, or start a new cluster with empty data directories"
     )]
-    NotEmpty { revision: i64 },
+    NotEmpty { revision: Revision },
     #[error("write {path:?}: {source}")]
     Mark { path: std::path::PathBuf, source: io::Error },
     #[error(transparent)]

@@ -40,9 +40,9 @@ const PIECE_BYTES: usize = 32 << 10;
 pub struct HashKv {
     pub hash: u32,
     /// The compacted revision when the hash began. -1 if nothing was compacted.
-    pub compact_revision: i64,
+    pub compact_revision: Revision,
     /// The last revision that the hash covers.
-    pub revision: i64,
+    pub revision: Revision,
 }
 
 /// Computes the HashKV of one view.
@@ -66,7 +66,7 @@ pub struct HashScan {
 impl View {
     /// The hash of all revisions up to `revision` (0: the newest), equal to etcd's for the same history. [`HashScan`] does the
     /// same in slices.
-    pub fn hash_kv(&self, revision: i64) -> Result<HashKv, Rejected> {
+    pub fn hash_kv(&self, revision: Revision) -> Result<HashKv, Rejected> {
         let mut scan = HashScan::new(self.clone(), revision)?;
         let hash = scan.step(usize::MAX);
         Ok(hash.expect("invariant: the budget is unbounded"))
@@ -75,10 +75,10 @@ impl View {
 
 impl HashScan {
     /// Begins a HashKV of `view` up to `revision`; 0 means the newest. Fails for a compacted or future revision.
-    pub fn new(view: View, revision: i64) -> Result<Self, Rejected> {
+    pub fn new(view: View, revision: Revision) -> Result<Self, Rejected> {
         let newest = view.revision();
         let compacted = view.compacted();
-        let revision = match Revision(revision) {
+        let revision = match revision {
             Revision(0) => newest,
             asked if asked > Revision(0) && asked < compacted => return Err(Rejected::Compacted),
             asked if asked > newest => return Err(Rejected::FutureRevision),
@@ -116,14 +116,13 @@ impl HashScan {
         let view = self.view.clone();
         if self.replaced.is_none() {
             let kept = self.find_kept(&view, &mut budget_bytes)?;
-            let [compacted, kept] = [self.compacted, kept].map(|it| it.0.max(0).cast_unsigned());
-            self.replaced = Some(Replaced::new(compacted, kept));
+            let unsigned = |revision: Revision| revision.0.max(0).cast_unsigned();
+            self.replaced = Some(Replaced::new(unsigned(self.compacted), unsigned(kept)));
         }
-        self.hash_slice(&view, budget_bytes).then_some(HashKv {
-            hash: self.hash,
-            compact_revision: self.compacted.0,
-            revision: self.revision.0,
-        })
+        if !self.hash_slice(&view, budget_bytes) {
+            return None;
+        }
+        Some(HashKv { hash: self.hash, compact_revision: self.compacted, revision: self.revision })
     }
 
     /// Of the key versions up to the compacted revision, HashKV includes only those still current at a certain revision. Returns
@@ -139,7 +138,7 @@ impl HashScan {
             kept = self.revision;
             ControlFlow::Break(())
         });
-        (progress == Progress::Done).then_some(kept)
+        if progress == Progress::Done { Some(kept) } else { None }
     }
 
     /// Hashes changes until `budget` is spent. True if the hash is complete.
@@ -210,12 +209,14 @@ impl TreeHash {
         let Self { view, hash, next, next_change } = self;
         // Adds `parts` to the hash. Returns false, and adds nothing, once the budget is spent.
         let mut add = |parts: &[&[u8]]| {
-            let has_budget = budget_bytes > 0;
-            for part in parts.iter().filter(|_| has_budget) {
+            if budget_bytes == 0 {
+                return false;
+            }
+            for part in parts {
                 *hash = crc32c_append(*hash, part);
                 budget_bytes = budget_bytes.saturating_sub(part.len() + CHANGE_COST_BYTES / 2);
             }
-            has_budget
+            true
         };
         if let Some(from) = next.take() {
             for (key, value) in view.snapshot().cursor_at(&from) {

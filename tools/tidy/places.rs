@@ -33,7 +33,7 @@ pub const FILES_WITH_IO: &[&str] = &[
     "src/engine/directory.rs",
     "src/engine/map.rs",
     "src/engine/transfer.rs",
-    "src/store/storage/downgrade.rs",
+    "src/store/tree/downgrade.rs",
     "src/store/tree/import.rs",
     "src/store/tree/map.rs",
 ];

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use urd_base::error::Unavailable;
 use urd_base::history::History;
-use urd_base::ids::MemberId;
+use urd_base::ids::{MemberId, Revision};
 use urd_base::limits;
 use urd_base::version::ETCD_VERSION;
+use urd_member::defragmentation::DefragmentationStatus;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
@@ -133,10 +134,10 @@ async fn defragment<N: Upkeep>(
         if node.is_draining() {
             return Err(Unavailable::Stopped.into());
         }
-        match node.defragmented(number) {
-            Some(true) => return Ok(Encoded::new(&DefragmentResponse::default())),
-            Some(false) => return Err(Unavailable::DiskFull.into()),
-            None => node.sleep(DEFRAGMENTED_INTERVAL).await,
+        match node.defragmentation_status(number) {
+            DefragmentationStatus::Done => return Ok(Encoded::new(&DefragmentResponse::default())),
+            DefragmentationStatus::DiskFull => return Err(Unavailable::DiskFull.into()),
+            DefragmentationStatus::Running => node.sleep(DEFRAGMENTED_INTERVAL).await,
         }
     }
     Err(CANCELLED)
@@ -194,6 +195,7 @@ async fn hash_kv<N: Upkeep>(
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     let HashKvRequest { revision } = decode(message)?;
+    let revision = Revision(revision);
     let hash = unless_cancelled(reply, hash_history(node, &reply.share(), revision)).await?;
     Ok(Encoded::new(&hash))
 }
@@ -203,7 +205,7 @@ async fn hash_kv<N: Upkeep>(
 pub(super) async fn hash_history<N: Upkeep>(
     node: &N,
     share: &Share,
-    revision: i64,
+    revision: Revision,
 ) -> Result<HashKvResponse, Status> {
     let published = node.published();
     let start = Instant::now();
@@ -218,8 +220,8 @@ pub(super) async fn hash_history<N: Upkeep>(
     Ok(HashKvResponse {
         header: Some(node.header(&published)),
         hash: hash.hash,
-        compact_revision: hash.compact_revision,
-        hash_revision: hash.revision,
+        compact_revision: hash.compact_revision.0,
+        hash_revision: hash.revision.0,
     })
 }
 

@@ -9,23 +9,21 @@ mod segment;
 
 use std::sync::Arc;
 
-pub(crate) use self::compaction::{Compacted, Compaction};
+pub(crate) use self::compaction::{Compaction, CompactionResult};
 pub use self::replaced::Replaced;
 pub(crate) use self::rewrite::{Rewrite, worth_rewriting};
 pub use self::segment::Change;
 use self::segment::{ENTRY_BYTES, FOOTER_BYTES};
-use self::segment::{Pending, SPAN_MAX};
+use self::segment::{PendingRecords, SPAN_MAX};
 pub(crate) use self::segment::{Records, SLOT_BYTES, Segment, cost};
 use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
 use crate::damage::insist;
-
-/// Small segments in memory are concatenated until they reach this size.
-const PIECE_BYTES: usize = if cfg!(test) { 512 } else { 128 << 10 };
+use crate::sizes::Sizes;
 
 /// The records of a segment that compactions have removed (dead records). They take space until the segment is rewritten.
 #[derive(Clone, Default)]
-pub(crate) struct Marks {
+pub(crate) struct DeadRecords {
     /// A bit for each record of the segment, set if a compaction has removed the record.
     pub(crate) bits: Vec<u64>,
     pub(crate) count: u64,
@@ -33,7 +31,7 @@ pub(crate) struct Marks {
     pub(crate) bytes: u64,
 }
 
-impl Marks {
+impl DeadRecords {
     #[inline]
     fn has(&self, index: usize) -> bool {
         self.bits[index / 64] >> (index % 64) & 1 != 0
@@ -41,25 +39,25 @@ impl Marks {
 }
 
 #[derive(Clone)]
-pub(crate) struct Part {
+pub(crate) struct HistoryPart {
     /// A copy of the segment's first change id, so that a binary search over the segments follows no pointer.
     first: ChangeId,
     pub(crate) segment: Arc<Segment>,
-    pub(crate) marks: Option<Arc<Marks>>,
+    pub(crate) dead: Option<Arc<DeadRecords>>,
 }
 
-impl Part {
+impl HistoryPart {
     pub(crate) fn new(segment: Segment) -> Self {
-        Self { first: segment.first, segment: Arc::new(segment), marks: None }
+        Self { first: segment.first, segment: Arc::new(segment), dead: None }
     }
 
     #[inline]
     pub(crate) fn is_dead(&self, index: usize) -> bool {
-        self.marks.as_ref().is_some_and(|marks| marks.has(index))
+        self.dead.as_ref().is_some_and(|dead| dead.has(index))
     }
 
     pub(crate) fn dead_bytes(&self) -> u64 {
-        self.marks.as_ref().map_or(0, |marks| marks.bytes)
+        self.dead.as_ref().map_or(0, |dead| dead.bytes)
     }
 
     pub(crate) fn live_bytes(&self) -> u64 {
@@ -68,17 +66,17 @@ impl Part {
 
     /// The number of records that no compaction has removed.
     pub(crate) fn kept(&self) -> u64 {
-        self.segment.records().len() as u64 - self.marks.as_ref().map_or(0, |marks| marks.count)
+        self.segment.records().len() as u64 - self.dead.as_ref().map_or(0, |dead| dead.count)
     }
 }
 
 #[derive(Default)]
 pub(crate) struct History {
     /// The older segments, which new writes no longer change. Snapshots share this list, which changes rarely.
-    pub(crate) sealed: Arc<Vec<Part>>,
+    pub(crate) sealed: Arc<Vec<HistoryPart>>,
     /// The newest segments. They are small, and are joined as more come.
-    young: Vec<Part>,
-    pending: Pending,
+    young: Vec<HistoryPart>,
+    pending: PendingRecords,
     /// The number of records that no compaction has removed. `kept_bytes` is their size in the history and the index.
     pub(crate) kept: u64,
     pub(crate) kept_bytes: u64,
@@ -89,9 +87,9 @@ pub(crate) struct History {
 }
 
 impl History {
-    pub(crate) fn of(parts: Vec<Part>, kept_bytes: u64, compacted_before: u64) -> Self {
-        let kept = parts.iter().map(Part::kept).sum();
-        let records = |part: &Part| part.live_bytes().saturating_sub(FOOTER_BYTES as u64);
+    pub(crate) fn of(parts: Vec<HistoryPart>, kept_bytes: u64, compacted_before: u64) -> Self {
+        let kept = parts.iter().map(HistoryPart::kept).sum();
+        let records = |part: &HistoryPart| part.live_bytes().saturating_sub(FOOTER_BYTES as u64);
         let record_bytes = parts.iter().map(records).sum();
         let sealed = Arc::new(parts);
         Self { sealed, kept, kept_bytes, record_bytes, compacted_before, ..Self::default() }
@@ -107,19 +105,19 @@ impl History {
         assert!(self.pending.data.is_empty(), "invariant: pending records are sealed first");
         let sealed = Arc::clone(&self.sealed);
         let young = self.young.clone();
-        Self { sealed, young, pending: Pending::default(), ..*self }
+        Self { sealed, young, pending: PendingRecords::default(), ..*self }
     }
 
     /// Asserts, in debug builds, that the counter `kept` agrees with the segments. Call [`History::seal`] first.
     pub(crate) fn check_count(&self) {
         debug_assert_eq!(
-            self.parts().map(Part::kept).sum::<u64>(),
+            self.parts().map(HistoryPart::kept).sum::<u64>(),
             self.kept,
             "invariant: the segments have the records that are counted"
         );
     }
 
-    pub(crate) fn parts(&self) -> impl DoubleEndedIterator<Item = &Part> {
+    pub(crate) fn parts(&self) -> impl DoubleEndedIterator<Item = &HistoryPart> {
         self.sealed.iter().chain(&self.young)
     }
 
@@ -129,19 +127,21 @@ impl History {
     }
 
     pub(crate) fn last(&self) -> Option<ChangeId> {
-        let pending = (!self.pending.data.is_empty()).then_some(self.pending.slots.last);
-        pending.or_else(|| self.parts().next_back().map(|part| part.segment.last))
+        if !self.pending.data.is_empty() {
+            return Some(self.pending.slots.last);
+        }
+        self.parts().next_back().map(|part| part.segment.last)
     }
 
     /// Appends a put or a deletion to the history, and returns the bytes that its record takes in memory.
     #[inline]
-    pub(crate) fn push(&mut self, change: &Change<'_>) -> u64 {
+    pub(crate) fn push(&mut self, change: &Change<'_>, sizes: &Sizes) -> u64 {
         let id = change.id;
         assert!(self.last() < Some(id), "invariant: {id:?} is after {:?}", self.last());
         assert!(id.revision >= self.compacted_before, "invariant: {id:?} is after the compaction");
         let is_far = id.revision - self.pending.slots.first.revision > SPAN_MAX;
-        if is_far || self.pending.data.len() >= PIECE_BYTES {
-            self.seal();
+        if is_far || self.pending.data.len() >= sizes.memory_segment_bytes {
+            self.seal(sizes);
         }
         let bytes = self.pending.push(change);
         self.kept += 1;
@@ -151,14 +151,15 @@ impl History {
     }
 
     /// Moves the buffered records into a new segment in memory, joined with the newest segments that are not much larger.
-    pub(crate) fn seal(&mut self) {
+    pub(crate) fn seal(&mut self, sizes: &Sizes) {
         if self.pending.data.is_empty() {
             return;
         }
+        let full_bytes = sizes.memory_segment_bytes;
         let mut bytes = self.pending.data.len();
         let mut first = self.young.len();
         while let Some(part) = first.checked_sub(1).map(|before| &self.young[before])
-            && bytes < PIECE_BYTES
+            && bytes < full_bytes
             && part.segment.blob.len() <= 2 * bytes + 256
             && self.pending.slots.last.revision - part.first.revision <= SPAN_MAX
         {
@@ -167,7 +168,7 @@ impl History {
         }
         let last = self.pending.slots.last;
         let body = if first == self.young.len() && 2 * bytes > self.pending.data.capacity() {
-            self.pending.take(PIECE_BYTES + PIECE_BYTES / 8)
+            self.pending.take(full_bytes + full_bytes / 8)
         } else {
             let joined = self.young[first..].iter().map(|part| part.segment.records());
             insist(segment::join(&joined.chain([self.pending.records()]).collect::<Vec<_>>()))
@@ -175,11 +176,11 @@ impl History {
         let segment = insist(Segment::open(Blob::in_memory(body)));
         debug_assert_eq!(segment.last, last, "invariant: a new segment ends with the last change");
         self.young.truncate(first);
-        self.young.push(Part::new(segment));
+        self.young.push(HistoryPart::new(segment));
         self.pending.data.clear();
-        self.pending.data.shrink_to(2 * PIECE_BYTES);
+        self.pending.data.shrink_to(2 * full_bytes);
         self.pending.slots.slots.clear();
-        if bytes >= PIECE_BYTES {
+        if bytes >= full_bytes {
             self.freeze();
         }
     }
@@ -192,13 +193,13 @@ impl History {
     }
 
     /// Replaces the adjacent segments `inputs` by `new`, which must have all their records that are not compacted.
-    pub(crate) fn replace(&mut self, inputs: &[Part], new: Segment) {
+    pub(crate) fn replace(&mut self, inputs: &[HistoryPart], new: Segment) {
         let first = self.sealed.partition_point(|part| part.first < inputs[0].first);
-        let new = Part::new(new);
-        let kept: u64 = inputs.iter().map(Part::kept).sum();
+        let new = HistoryPart::new(new);
+        let kept: u64 = inputs.iter().map(HistoryPart::kept).sum();
         assert_eq!(new.kept(), kept, "invariant: no record is lost");
         let old = Arc::make_mut(&mut self.sealed).splice(first..first + inputs.len(), [new]);
-        let is_same = |(old, input): (Part, &Part)| {
+        let is_same = |(old, input): (HistoryPart, &HistoryPart)| {
             Arc::ptr_eq(&old.segment, &input.segment) && old.kept() == input.kept()
         };
         assert!(old.zip(inputs).all(is_same), "invariant: one job at a time changes a segment");
@@ -206,7 +207,7 @@ impl History {
 
     /// Looks up segment `number`: (records, segment, last change id). The write buffer comes last, with `None` as its segment.
     #[inline]
-    fn get(&self, number: usize) -> Option<(Records<'_>, Option<&Part>, ChangeId)> {
+    fn get(&self, number: usize) -> Option<(Records<'_>, Option<&HistoryPart>, ChangeId)> {
         let young = number.wrapping_sub(self.sealed.len());
         match self.sealed.get(number).or_else(|| self.young.get(young)) {
             Some(part) => Some((part.segment.records(), Some(part), part.segment.last)),
@@ -220,15 +221,20 @@ impl History {
     /// The number of the segment that would have change `id`: the last one that begins at or before `id`, or else 0.
     #[inline]
     fn segment_of(&self, id: ChangeId) -> usize {
-        let begun = |parts: &[Part]| parts.partition_point(|part| part.first <= id);
-        let is_pending = !self.pending.data.is_empty() && self.pending.slots.first <= id;
-        (begun(&self.sealed) + begun(&self.young) + usize::from(is_pending)).saturating_sub(1)
+        let begun = |parts: &[HistoryPart]| parts.partition_point(|part| part.first <= id);
+        let mut count = begun(&self.sealed) + begun(&self.young);
+        if !self.pending.data.is_empty() && self.pending.slots.first <= id {
+            count += 1;
+        }
+        count.saturating_sub(1)
     }
 
     /// Speeds up a later search for change `id`: prefetches its likely place in a segment's table of ids into the CPU's cache.
     #[inline]
     pub(crate) fn load_slot(&self, id: ChangeId) {
-        self.get(self.segment_of(id)).inspect(|(records, _, last)| records.load_slot(id, *last));
+        if let Some((records, _, last)) = self.get(self.segment_of(id)) {
+            records.load_slot(id, last);
+        }
     }
 
     /// Finds the first record at or after `id`: (segment number, index in the segment). The index may be the segment's end.
@@ -246,14 +252,21 @@ impl History {
         let (number, index) = insist(self.locate(id));
         let (records, part, _) = self.get(number)?;
         let is_there = index < records.len() && insist(records.id(index)) == id;
-        (is_there && !part.is_some_and(|part| part.is_dead(index))).then_some((records, index))
+        if !is_there || part.is_some_and(|part| part.is_dead(index)) {
+            return None;
+        }
+        Some((records, index))
     }
 
     /// The bytes of a record, even a compacted one that is still in its segment. `None` if it is missing or damaged.
     pub(crate) fn record(&self, id: ChangeId) -> Option<&[u8]> {
         let (number, index) = self.locate(id).ok()?;
-        let records = self.get(number).map(|it| it.0).filter(|records| index < records.len())?;
-        records.read(index).ok().filter(|(change, _)| change.id == id).map(|(_, record)| record)
+        let (records, ..) = self.get(number)?;
+        if index >= records.len() {
+            return None;
+        }
+        let (change, record) = records.read(index).ok()?;
+        if change.id == id { Some(record) } else { None }
     }
 
     pub(crate) fn changes(&self, from: ChangeId) -> Changes<'_> {

@@ -6,7 +6,7 @@ use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
 use crate::damage::Damage;
 use crate::map::load_ahead;
-use crate::numbers::{Input, put_numbers, put_varint};
+use crate::numbers::{ByteReader, put_numbers, put_varint};
 
 /// Size of a slot in a segment's table of records: the revision relative to the segment's first, the change's `sub`, and the
 /// record's end offset.
@@ -45,14 +45,16 @@ impl<'a> Change<'a> {
             put_varint(out, self.id.revision - previous.revision);
             put_varint(out, previous.sub.into());
         }
-        [self.key, self.head, self.value].into_iter().for_each(|part| out.extend_from_slice(part));
+        out.extend_from_slice(self.key);
+        out.extend_from_slice(self.head);
+        out.extend_from_slice(self.value);
         let (checksum, rest) = out[begin..].split_at_mut(4);
         checksum.copy_from_slice(&record_checksum(self.id, rest).to_le_bytes());
     }
 
     #[inline]
     pub(crate) fn decode(id: ChangeId, record: &'a [u8]) -> Option<Self> {
-        let mut input = Input(record);
+        let mut input = ByteReader(record);
         if input.u32()? != record_checksum(id, input.0) {
             return None;
         }
@@ -170,14 +172,19 @@ impl<'a> Records<'a> {
     }
 
     pub(crate) fn request(&self, range: Range<usize>) {
-        self.file.inspect(|file| file.request(range));
+        if let Some(file) = self.file {
+            file.request(range);
+        }
     }
 
     /// Counts the segment's records before change `id`. The first probes interpolate, since revisions are mostly spread evenly.
     #[inline]
     pub(crate) fn before(&self, id: ChangeId, last: ChangeId) -> Checked<usize> {
-        if id > last || id.revision < self.base {
-            return Ok(if id > last { self.len() } else { 0 });
+        if id > last {
+            return Ok(self.len());
+        }
+        if id.revision < self.base {
+            return Ok(0);
         }
         let density = self.density(last);
         let mut low = 0;
@@ -191,7 +198,11 @@ impl<'a> Records<'a> {
             if found == id {
                 return Ok(middle);
             }
-            (low, high) = if found < id { (middle + 1, high) } else { (low, middle) };
+            if found < id {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
             let revisions = id.revision.wrapping_sub(found.revision).cast_signed() as f64;
             let subs =
                 if revisions == 0.0 { f64::from(id.sub) - f64::from(found.sub) } else { 0.0 };
@@ -286,12 +297,12 @@ impl Slots {
 
 /// The history's write buffer: records that are not in a segment yet.
 #[derive(Default)]
-pub(crate) struct Pending {
+pub(crate) struct PendingRecords {
     pub(crate) data: Vec<u8>,
     pub(crate) slots: Slots,
 }
 
-impl Pending {
+impl PendingRecords {
     /// Encodes a change into the history's write buffer, and returns the encoded length in bytes.
     #[inline]
     pub(crate) fn push(&mut self, change: &Change<'_>) -> usize {

@@ -8,7 +8,8 @@ use urd_wal::disk::Disk;
 use urd_wal::disk::memory::MemoryDisk;
 
 use crate::{
-    ChangeId, Count, Engine, Export, Import, Job, Reader, Replaced, Residence, Snapshot, Wanted,
+    ChangeId, Count, Engine, Export, Import, Job, Reader, Replaced, Residence, Sizes, Snapshot,
+    Wanted,
 };
 
 /// `None` for a deletion.
@@ -58,7 +59,7 @@ impl Model {
             let id = ChangeId { revision: self.revision, sub };
             let key = key(random, keys);
             let versions = self.keys.entry(key.clone()).or_default();
-            let (place, newest) = engine.place(&key);
+            let (point, newest) = engine.place(&key);
             let expected = versions.last().filter(|(_, value)| value.is_some());
             assert_eq!(newest.map(|entry| entry.id), expected.map(|(id, _)| *id));
             if versions
@@ -67,10 +68,10 @@ impl Model {
             {
                 continue;
             }
-            let value = (random.u8(..3) > 0).then(|| value(random));
+            let value = if random.u8(..3) > 0 { Some(value(random)) } else { None };
             match &value {
-                Some(value) => engine.put(place, id, &key, head(value), value),
-                None => engine.delete(place, id, &key),
+                Some(value) => engine.put(point, id, &key, head(value), value),
+                None => engine.delete(point, id, &key),
             }
             versions.push((id, value));
         }
@@ -88,7 +89,7 @@ impl Model {
         let revision = random.u64(self.compacted.unwrap_or(0)..=self.revision);
         let within = ChangeId { revision: revision + 1, sub: random.u32(..12) };
         for until in [ChangeId::MAX, ChangeId::last_of(revision), within] {
-            self.compare_keys(reader, until, (&key(random, keys), &key(random, keys)));
+            self.compare_keys(reader, until, &key(random, keys), &key(random, keys));
         }
         let mut records = BTreeMap::new();
         for (key, value) in reader.cursor_at(&[]) {
@@ -107,7 +108,9 @@ impl Model {
                     Some(_) => next.is_some() && next <= compacted,
                     None => Some(id.revision) < compacted,
                 };
-                kept.extend((!is_dead).then_some(*id));
+                if !is_dead {
+                    kept.push(*id);
+                }
             }
         }
         kept.sort();
@@ -115,10 +118,10 @@ impl Model {
         let changes = reader.changes(from).map(|change| change.id);
         assert!(changes.eq(kept.iter().copied().filter(|id| *id >= from)));
         assert_eq!(reader.kept_changes(), kept.len() as u64);
-        self.compare_replaced(reader, kept, (random.u64(..=revision), revision));
+        self.compare_replaced(reader, kept, random.u64(..=revision), revision);
     }
 
-    fn compare_replaced(&self, reader: &Reader, mut kept: Vec<ChangeId>, (old, new): (u64, u64)) {
+    fn compare_replaced(&self, reader: &Reader, mut kept: Vec<ChangeId>, old: u64, new: u64) {
         let pairs = self.keys.values().flat_map(|versions| versions.windows(2));
         let pairs = pairs.filter(|it| it[0].1.is_some() && it[0].0.revision <= old);
         let expected: BTreeSet<_> =
@@ -136,7 +139,7 @@ impl Model {
         assert_eq!(left, kept);
     }
 
-    fn compare_keys(&self, reader: &Reader, until: ChangeId, (from, to): (&[u8], &[u8])) {
+    fn compare_keys(&self, reader: &Reader, until: ChangeId, from: &[u8], to: &[u8]) {
         let live = self.live(until);
         for (key, id, value) in &live {
             let entry = reader.find(key, until).unwrap();
@@ -157,12 +160,13 @@ impl Model {
             let expected = select(&|key| key >= from && to.is_none_or(|to| key < to));
             let mut count = Count::default();
             let steps =
-                std::iter::repeat_with(|| reader.count_at(&mut count, (from, to), until, &mut 1));
+                std::iter::repeat_with(|| reader.count_at(&mut count, from, to, until, &mut 1));
             assert_eq!(steps.take(100_000).flatten().next(), Some(expected.len() as u64));
         }
     }
 }
 
+/// Copies `snapshot` to `disk`, and opens it there with the same sizes.
 pub(super) fn transfer(snapshot: &Snapshot, disk: &MemoryDisk) -> Engine {
     block_on(async {
         let mut export = Export::new(snapshot).in_chunks_of(8192);
@@ -170,7 +174,7 @@ pub(super) fn transfer(snapshot: &Snapshot, disk: &MemoryDisk) -> Engine {
         while let Some(chunk) = export.next_chunk().unwrap() {
             import = import.write(&chunk).await.unwrap();
         }
-        import.finish().await.unwrap().install().await.unwrap()
+        import.finish().await.unwrap().install().await.unwrap().with_sizes(snapshot.sizes)
     })
 }
 
@@ -179,12 +183,20 @@ fn finish(engine: &mut Engine, job: Job, disk: &impl Disk) {
     engine.finish(done).unwrap();
 }
 
-fn run(seed: u64) {
+fn finish_all(engine: &mut Engine, jobs: &mut Vec<Job>, disk: &impl Disk) {
+    for job in jobs.drain(..) {
+        finish(engine, job, disk);
+    }
+}
+
+/// The first engine has the first of `sizes`. Each restart goes on to the next, and so reads what other sizes have written.
+fn run(seed: u64, sizes: &[Sizes]) {
+    let mut sizes = sizes.iter().copied().cycle();
     let mut random = Rng::with_seed(seed);
     let disk = MemoryDisk::new(512);
     let random = &mut random;
     let keys = [3, 40, 600][seed as usize % 3];
-    let mut engine = Engine::new();
+    let mut engine = Engine::new().with_sizes(sizes.next().unwrap());
     let mut model = Model::default();
     let mut jobs = Vec::new();
     let mut held = (engine.publish(), model.clone());
@@ -212,7 +224,7 @@ fn run(seed: u64) {
             }
             130 => engine.set_defragmenting(true),
             131 | 132 => {
-                jobs.drain(..).for_each(|job| finish(&mut engine, job, &disk));
+                finish_all(&mut engine, &mut jobs, &disk);
                 engine = if random.bool() {
                     transfer(&engine.publish(), &disk)
                 } else {
@@ -220,6 +232,7 @@ fn run(seed: u64) {
                     finish(&mut engine, job, &disk);
                     block_on(crate::open(&disk)).unwrap()
                 };
+                engine.set_sizes(sizes.next().unwrap());
             }
             133 if random.u8(..4) == 0 => {
                 engine.clear_keys();
@@ -234,23 +247,28 @@ fn run(seed: u64) {
             _ => {}
         }
     }
-    jobs.drain(..).for_each(|job| finish(&mut engine, job, &disk));
+    finish_all(&mut engine, &mut jobs, &disk);
+    check_defragmentation(&mut engine, &model, &disk);
+    model.compare(&engine, random, keys);
+    engine.publish().check().unwrap();
+}
+
+/// Defragments `engine`, and checks that no garbage is left on the disk.
+fn check_defragmentation(engine: &mut Engine, model: &Model, disk: &MemoryDisk) {
     engine.set_defragmenting(true);
     let wanted = Wanted { checkpoint: false, compacted: model.compacted, merges: true };
-    block_on(engine.settle(&disk, wanted)).unwrap();
-    let sizes = engine.statistics();
+    block_on(engine.settle(disk, wanted)).unwrap();
+    let statistics = engine.statistics();
     assert!(!engine.is_defragmenting() && engine.compacted() == model.compacted);
-    assert_eq!((sizes.obsolete_bytes, disk.names().len() as u64), (0, sizes.files + 1));
+    assert_eq!((statistics.obsolete_bytes, disk.names().len() as u64), (0, statistics.files + 1));
     assert!(
-        sizes.bytes <= engine.publish().stored_bytes() * 11 / 10 + 4096 * sizes.files,
-        "{sizes:?}"
+        statistics.bytes <= engine.publish().stored_bytes() * 11 / 10 + 4096 * statistics.files,
+        "{statistics:?}"
     );
     // A start computes the size of the records from the segments. It must find what the writes and compactions have counted.
     let view = engine.publish();
     let opened = crate::history::History::of(view.history.parts().cloned().collect(), 0, 0);
     assert_eq!(opened.record_bytes, view.history.record_bytes);
-    model.compare(&engine, random, keys);
-    engine.publish().check().unwrap();
 }
 
 #[test]
@@ -258,6 +276,22 @@ fn the_engine_agrees_with_a_map() {
     let seeds = std::env::var("URD_SEEDS").map_or(12, |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {
         println!("seed {seed}");
-        run(seed);
+        run(seed, &[Sizes::SMALL]);
     }
+}
+
+#[test]
+fn the_data_do_not_depend_on_the_sizes() {
+    let smallest = Sizes {
+        buffer_entries: 1,
+        merge_at_once_bytes: 0,
+        merge_step_bytes: 0,
+        memory_segment_bytes: 1,
+        file_segment_bytes: 1,
+        compaction_changes: 1,
+        write_bytes: 4096,
+        steps_per_cancel_check: 1,
+    };
+    run(1, &[smallest, Sizes::PRODUCTION, Sizes::SMALL]);
+    run(2, &[Sizes::PRODUCTION, smallest]);
 }

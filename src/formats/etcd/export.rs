@@ -52,7 +52,9 @@ struct Measured {
 /// The whole snapshot of `view`, in memory.
 pub fn to_bytes(view: View) -> BytesMut {
     let mut whole = BytesMut::new();
-    Plan::new(view).into_pieces().for_each(|piece| whole.extend_from_slice(&piece));
+    for piece in Plan::new(view).into_pieces() {
+        whole.extend_from_slice(&piece);
+    }
     whole
 }
 
@@ -114,7 +116,9 @@ impl Plan {
                 true
             }),
             Source::Listed(entries) => {
-                entries.iter().for_each(|(key, value)| add(leaves, key, value.len()));
+                for (key, value) in entries {
+                    add(leaves, key, value.len());
+                }
                 true
             }
             Source::Table(table) => {
@@ -132,7 +136,9 @@ impl Plan {
                 self.next_key.is_empty()
             }
         };
-        self.next_bucket += usize::from(is_measured);
+        if is_measured {
+            self.next_bucket += 1;
+        }
         self.next_bucket == self.buckets.len()
     }
 
@@ -180,7 +186,7 @@ fn leaf_of_block(block: &Block) -> Leaf {
 
 fn change_key(ChangePlace { main, sub, is_deletion }: ChangePlace) -> Vec<u8> {
     let mut key = Vec::with_capacity(CHANGE_KEY_BYTES as usize);
-    ChangeKey { main: main.0, sub: sub.into(), is_deletion }.encode(&mut key);
+    ChangeKey { main, sub: sub.into(), is_deletion }.encode(&mut key);
     key
 }
 
@@ -188,7 +194,7 @@ fn change_key(ChangePlace { main, sub, is_deletion }: ChangePlace) -> Vec<u8> {
 fn change_place(key: &[u8]) -> ChangePlace {
     let key = ChangeKey::decode(key).expect("invariant: it was encoded here");
     let sub = u32::try_from(key.sub).expect("invariant: it was encoded here");
-    ChangePlace { main: Revision(key.main), sub, is_deletion: key.is_deletion }
+    ChangePlace { main: key.main, sub, is_deletion: key.is_deletion }
 }
 
 /// Counts a key-value towards the last planned bbolt leaf page, or towards a new leaf if it does not fit there.
@@ -238,7 +244,7 @@ impl Export {
             return Some(self.ready.len().min(PIECE_BYTES_MAX));
         }
         if self.remaining == 0 {
-            return self.hash.is_some().then_some(SHA256_OUTPUT_LEN);
+            return if self.hash.is_some() { Some(SHA256_OUTPUT_LEN) } else { None };
         }
         let mut bytes = 0;
         let mut number = self.next_leaf;
@@ -316,7 +322,7 @@ fn write_changes(view: &View, leaf: &Leaf, page: &mut LeafPage<'_>) {
     let mut key = Vec::with_capacity(CHANGE_KEY_BYTES as usize);
     view.for_each_change(first, leaf.entries, |ChangePlace { main, sub, is_deletion }, value| {
         key.clear();
-        ChangeKey { main: main.0, sub: sub.into(), is_deletion }.encode(&mut key);
+        ChangeKey { main, sub: sub.into(), is_deletion }.encode(&mut key);
         page.push(&key, |out| value.encode(out));
     });
 }

@@ -11,6 +11,7 @@ use bytes::{Buf, Bytes};
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, EntryType, HardState};
 use thiserror::Error;
+use urd_base::ids::Index;
 use urd_base::limits::NUMBER_MAX;
 use urd_base::version::NEWER;
 use urd_store::command::{Batch, DecodeError};
@@ -116,7 +117,9 @@ pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, MalformedRecord> {
     let (&[term, vote, commit], []) = bytes.as_chunks() else {
         return Err(malformed("wrong length"));
     };
-    let [term, vote, commit] = [term, vote, commit].map(u64::from_le_bytes);
+    let term = u64::from_le_bytes(term);
+    let vote = u64::from_le_bytes(vote);
+    let commit = u64::from_le_bytes(commit);
     if term.max(commit) > NUMBER_MAX {
         return Err(malformed("term or commit index out of range"));
     }
@@ -129,16 +132,17 @@ pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, MalformedRecord> {
 /// # Errors
 /// The log cannot be created or written.
 pub async fn write_log<D: Disk>(
-    (disk, options): (D, urd_wal::Options),
-    base: u64,
+    disk: D,
+    options: urd_wal::Options,
+    base: Index,
     hard_state: &HardState,
     payloads: &[[&[u8]; 2]],
 ) -> Result<(), String> {
     let text = |error: &dyn std::error::Error| error.to_string();
     let (mut log, _) = Log::open(disk, options).await.map_err(|error| text(&error))?;
-    log.restart(base);
+    log.restart(base.0);
     let hard_state = encode_hard_state(hard_state);
-    let numbered = (base + 1..).zip(payloads);
+    let numbered = (base.0 + 1..).zip(payloads);
     let records: Vec<_> =
         numbered.map(|(index, &payload)| urd_wal::Entry { index, payload }).collect();
     let mut rest = &records[..];

@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -31,18 +30,18 @@ use super::snapshots::Receiver;
 use super::world::{self, ServerWorld};
 use crate::admission::disk_file;
 use crate::admission::rejoins::Rejoins;
-use crate::admission::roster::Roster;
+use crate::admission::roster::{OpenMember, Roster};
 use crate::error::RunError;
+use crate::hashes::comparer::Comparer;
 use crate::hashes::hasher::Hasher;
 use crate::hashes::{corruption, initial_check};
 use crate::listeners::frontend::Frontend;
 use crate::listeners::listen::Listeners;
 use crate::listeners::peer_port;
 use crate::log_shard;
-use crate::mesh::port::Port;
+use crate::mesh::port::{Port, post_to_all};
 use crate::mesh::uplink::Uplink;
 use crate::mesh::{LogEnd, Outbox, ToShard};
-use crate::repair::divergence::Comparer;
 use crate::repair::scrubber::Scrubber;
 use crate::shard::{Shard, Shared};
 use crate::start::claim::Claim;
@@ -82,11 +81,12 @@ impl LogExecutor {
         // Sending fails only if the main thread has given up the start, so the error is ignored.
         let report = |report| drop(reports.send(report));
         let shared = Arc::clone(&self.shared);
-        lower_blocking_work(shared.cpus.clone()).await;
-        let inbox = Rc::new(Inbox::new(Prefetcher::new(&shared.cpus)));
+        lower_blocking_work(shared.shards.cpus.clone()).await;
+        let inbox = Rc::new(Inbox::new(Prefetcher::new(&shared.shards.cpus)));
         let local = Shard::new(0, Arc::clone(&shared), Uplink::Local(Rc::clone(&inbox)));
         self.start_proposing(&local);
-        let frontend = Frontend::start(Rc::clone(&local), options::net(&self.config, &shared));
+        let frontend =
+            Frontend::start(Rc::clone(&local), options::net(&self.config, &shared.memory));
         let ports = connect_shards(&frontend, &inbox, log_ends);
 
         let Data { mut driver, disk } = self.open_data(archive).await?;
@@ -97,28 +97,22 @@ impl LogExecutor {
         report(Report::Opened);
 
         let end = driver.writer().log().durable_end();
-        let recorder = EndRecorder::start(&self.config.state_dir(), end, &shared.cpus);
-        let hasher = Rc::new(Hasher::new(&shared.cpus));
-        let (transport, peer_ports) = self.connect_peers(
-            (&inbox, &local),
-            disk.clone(),
-            &frontend,
-            &driver,
-            &hasher,
-            &roster,
-        );
-        let comparer = Comparer { shard: local, transport: Rc::clone(&transport), hasher };
-        self.start_checks(&comparer, &inbox);
+        let recorder = EndRecorder::start(&self.config.state_dir(), end, &shared.shards.cpus);
+        let hasher = Rc::new(Hasher::new(&shared.shards.cpus));
+        let service = self.peer_service(&inbox, &local, &disk, &hasher, &roster);
+        let (transport, peer_ports) = self.connect_peers(service, &frontend, &driver);
+        let comparer = self.comparer(&transport, hasher);
+        self.start_checks(&local, &comparer, &inbox);
         let is_checked = Cell::new(!self.config.initial_corrupt_check || self.claim.is_first);
-        let opened = (!is_checked.get()).then(|| driver.publish());
-        let check = check_data(&comparer, opened, &is_checked);
+        let opened = if is_checked.get() { None } else { Some(driver.publish()) };
+        let check = check_data(&local, &comparer, opened, &is_checked);
         if shared.limits.console {
             sampling::start(&shared, &transport);
             member_reports::start(&shared, &transport);
         }
 
         let world = self.world(inbox, &ports, transport, &driver, &disk, roster);
-        let defragmentations = Arc::clone(&shared.defragment);
+        let defragmentations = Arc::clone(&shared.defragmentations);
         let member = Member::new(world, self.member_settings(), driver, disk, defragmentations)?;
         let tick = self.config.heartbeat_interval;
         let stop = &self.stop;
@@ -126,7 +120,7 @@ impl LogExecutor {
         // As in etcd, serve metrics and health probes at once. Clients are accepted only when a leader is known.
         let accepting = Accepting::start(self.listeners, &ports, &shared);
         let on_ready = || {
-            shared.is_serving.store(true, Ordering::Relaxed);
+            shared.startup.complete();
             accepting.admit_clients();
             report(Report::Ready);
         };
@@ -134,12 +128,12 @@ impl LogExecutor {
             tracing::info!("stopping: no new connections, answering calls in flight");
             report(Report::Stopping);
             accepting.end();
-            ports.iter().for_each(|port| port.post(ToShard::Drain));
+            post_to_all(&ports, || ToShard::Drain);
         };
         let passes = log_shard::run(member, tick, stop, recorder, &is_checked, on_ready, on_stop);
         let ended = or(async { Ok(passes.await?) }, check).await;
         drop(accepting);
-        ports.iter().for_each(|port| port.post(ToShard::End));
+        post_to_all(&ports, || ToShard::End);
         peer_port::finish(peer_ports).await;
         ended
     }
@@ -168,11 +162,13 @@ impl LogExecutor {
 
     async fn open_data(&self, archive: Option<Queue>) -> Result<Data, RunError> {
         let config = &self.config;
-        let alone = config.force_new_cluster.then(|| ProtoMember {
-            peer_ur_ls: url::texts(&config.initial_advertise_peer_urls),
-            ..self.shared.advertised.clone()
-        });
-        let cpus = &self.shared.cpus;
+        let alone = if config.force_new_cluster {
+            let peer_ur_ls = url::texts(&config.initial_advertise_peer_urls);
+            Some(ProtoMember { peer_ur_ls, ..self.shared.startup.advertised.clone() })
+        } else {
+            None
+        };
+        let cpus = &self.shared.shards.cpus;
         let mut data = Data::open(config, &self.raft, &self.claim, archive, alone, cpus).await?;
         data.driver.log().let_writes_wait_for_space();
         Ok(data)
@@ -188,14 +184,18 @@ impl LogExecutor {
         if let Some(history) = driver.members().history() {
             tracing::info!(origin = %history.origin, timeline = %history.timeline, disk = %record.disk, "opened the data");
         }
-        Ok(Roster::new(own, state_dir, record, Some(Arc::clone(&self.shared))))
+        let member = OpenMember {
+            publication: Arc::clone(&self.shared.publication),
+            metrics: Arc::clone(&self.shared.metrics),
+        };
+        Ok(Roster::new(own, state_dir, record, Some(member)))
     }
 
     /// Starts the tasks that propose without a client: compactions, and this member's name and URLs.
     fn start_proposing(&self, local: &Rc<Shard>) {
         let compacting = auto_compaction::run(Rc::clone(local), self.config.auto_compaction);
         runtime::spawn_local(compacting).detach();
-        let own = self.shared.advertised.clone();
+        let own = self.shared.startup.advertised.clone();
         let publishing = publish::run(Rc::clone(local), own);
         runtime::spawn_local(publishing).detach();
     }
@@ -215,50 +215,72 @@ impl LogExecutor {
         }
     }
 
-    /// Starts the connections with other members. Also returns the tasks that accept incoming ones.
-    fn connect_peers(
-        &mut self,
-        (inbox, local): (&Rc<Inbox>, &Rc<Shard>),
-        disk: runtime::Disk,
-        frontend: &Rc<Frontend>,
-        driver: &MemberDriver,
+    fn peer_service(
+        &self,
+        inbox: &Rc<Inbox>,
+        local: &Rc<Shard>,
+        disk: &runtime::Disk,
         hasher: &Rc<Hasher>,
         roster: &Rc<Roster>,
-    ) -> (Rc<Transport>, Vec<Task<()>>) {
-        let rejoins = Rc::new(Rejoins::new(local, roster, self.config.auto_rejoin));
-        let service = PeerService {
-            rejoins: Rc::clone(&rejoins),
+    ) -> PeerService {
+        PeerService {
+            rejoins: Rc::new(Rejoins::new(local, roster, self.config.auto_rejoin)),
             roster: Rc::clone(roster),
             stop: self.stop.clone(),
             inbox: Rc::clone(inbox),
             shared: Arc::clone(&self.shared),
-            snapshots: Receiver::new(disk, Arc::clone(&self.shared)),
+            snapshots: Receiver::new(disk.clone(), Arc::clone(&self.shared.metrics)),
             hasher: Rc::clone(hasher),
-        };
-        let ids @ (_, own) = (self.shared.identity.cluster, self.shared.identity.member);
-        let options = options::peer(&self.config, ids, self.raft.start_id, &self.peer_identity);
-        let transport = Transport::start(options, Rc::new(service), Rc::clone(roster) as _);
+        }
+    }
+
+    /// Starts the connections with other members. Also returns the tasks that accept incoming ones.
+    fn connect_peers(
+        &mut self,
+        service: PeerService,
+        frontend: &Rc<Frontend>,
+        driver: &MemberDriver,
+    ) -> (Rc<Transport>, Vec<Task<()>>) {
+        let cluster = self.shared.identity.cluster;
+        let own = self.shared.identity.member;
+        let options =
+            options::peer(&self.config, cluster, own, self.raft.start_id, &self.peer_identity);
+        let rejoins = Rc::clone(&service.rejoins);
+        let roster = Rc::clone(&service.roster);
+        let transport = Transport::start(options, Rc::new(service), roster);
         rejoins.transport.get_or_init(|| Rc::downgrade(&transport));
-        transport.set_peers(&match (driver.members().is_empty(), &self.claim.running) {
-            (true, Some(running)) => member_list::peers(running.members.iter(), own),
+        let peers = match &self.claim.running {
+            Some(running) if driver.members().is_empty() => {
+                member_list::peers(running.members.iter(), own)
+            }
             _ => member_list::peers(driver.members().iter(), own),
-        });
+        };
+        transport.set_peers(&peers);
         let listeners = std::mem::take(&mut self.listeners.peers);
         let accepting = peer_port::accept_all(listeners, &transport, Some(frontend));
         (transport, accepting)
     }
 
+    fn comparer(&self, transport: &Rc<Transport>, hasher: Rc<Hasher>) -> Comparer {
+        Comparer {
+            own: self.shared.identity.member,
+            request_timeout: self.shared.limits.request_timeout(),
+            transport: Rc::clone(transport),
+            hasher,
+        }
+    }
+
     /// Starts the tasks that look for damaged files, and for data that differ between members.
-    fn start_checks(&self, comparer: &Comparer, inbox: &Rc<Inbox>) {
-        corruption::start(comparer, &self.stop, &self.config);
+    fn start_checks(&self, local: &Rc<Shard>, comparer: &Comparer, inbox: &Rc<Inbox>) {
+        corruption::start(local, comparer, &self.stop, &self.config);
         let scrubber = Scrubber {
-            shard: Rc::clone(&comparer.shard),
+            shard: Rc::clone(local),
             comparer: comparer.clone(),
             inbox: Rc::clone(inbox),
             config: self.config.clone(),
             identity: self.claim.identity.clone(),
             stop: self.stop.clone(),
-            pool: runtime::Pool::in_background("urd-scrub", 1, self.shared.cpus.clone()),
+            pool: runtime::Pool::in_background("urd-scrub", 1, self.shared.shards.cpus.clone()),
         };
         runtime::spawn_local(scrubber.run()).detach();
     }
@@ -273,7 +295,7 @@ impl LogExecutor {
         let heap_bytes = limits::checkpoint_heap_bytes(self.shared.memory.limit());
         Settings {
             member: self.shared.identity.member,
-            shards: self.shared.cpus.len(),
+            shards: self.shared.shards.cpus.len(),
             understands: UNDERSTOOD.highest,
             request_timeout: self.shared.limits.request_timeout(),
             election_timeout: config.election_timeout,
@@ -305,12 +327,13 @@ impl LogExecutor {
 /// Runs the initial corruption check, if `opened` is given: compares that view, taken at the start, with the other members' data.
 /// Returns only if the check fails. If it passes, sets `is_checked` and stays pending.
 async fn check_data(
+    shard: &Rc<Shard>,
     comparer: &Comparer,
     opened: Option<View>,
     is_checked: &Cell<bool>,
 ) -> Result<End, RunError> {
     if let Some(opened) = opened {
-        initial_check::run(comparer, opened).await?;
+        initial_check::run(shard, comparer, opened).await?;
         is_checked.set(true);
     }
     pending().await

@@ -4,12 +4,14 @@
 //! hands them to the log shard. The responses to a batch arrive together, too, and are written before any connection
 //! flushes.
 
+pub(super) mod access;
 mod answers;
 mod leader;
 mod lease_requests;
 mod node;
-pub(super) mod shared;
+mod shared;
 mod slices;
+pub(super) mod table;
 mod threads;
 pub(super) mod tokens;
 mod waiter;
@@ -23,7 +25,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use slab::Slab;
 use tokio::sync::{oneshot, watch};
-use urd_api::auth::Authenticator;
 use urd_api::node::{State, Tasks};
 use urd_api::read::Read;
 use urd_api::state::ShardState;
@@ -53,10 +54,10 @@ use self::lease_requests::LeaseRequests;
 pub use self::shared::Shared;
 use self::threads::Threads;
 use self::waiter::Waiter;
-use super::log_shard::signal::Signal;
 use super::mesh::ToLog;
 use super::mesh::uplink::Uplink;
 use super::mesh::watching::Watching;
+use super::signal::Signal;
 
 /// While a shard is at half of its limit of waiting writes, a connection with more requests in progress than this gets "too many
 /// requests", so that other connections find capacity.
@@ -92,8 +93,13 @@ pub struct Shard {
 impl Shard {
     /// Creates a shard. Call [`Shard::start`] to start its tasks.
     pub fn new(id: usize, shared: Arc<Shared>, uplink: Uplink) -> Rc<Self> {
+        assert_eq!(
+            id == 0,
+            matches!(uplink, Uplink::Local(_)),
+            "invariant: shard 0, and no other, runs on the log shard's executor"
+        );
         // Give each shard another seed, so that the shards choose different lease ids.
-        let seed = SplitMix64::new(shared.start.wrapping_add(id as u64)).draw();
+        let seed = SplitMix64::new(shared.startup.seed.wrapping_add(id as u64)).draw();
         Rc::new(Self {
             id,
             state: state(id, &shared),
@@ -107,7 +113,7 @@ impl Shard {
             answers: Answers::default(),
             leader: LeaderWatch::default(),
             ranges: Cell::new(0),
-            threads: Threads::new(&shared.cpus),
+            threads: Threads::new(&shared.shards.cpus),
             draining: watch::Sender::new(false),
             shared,
         })
@@ -154,9 +160,9 @@ impl Shard {
             loop {
                 runtime::tick(TIMEOUT_INTERVAL).await;
                 let now = Instant::now();
-                shard.shared.progress.record_shard(shard.id, now);
+                shard.shared.shards.progress.record_shard(shard.id, now);
                 shard.end_overdue(now);
-                let leader = shard.shared.published.load().leader;
+                let leader = shard.shared.publication.load().leader;
                 // As in etcd, the leader counts as lost after three election timeouts without one.
                 let patience = 3 * shard.shared.limits.election_timeout;
                 shard.leader.record(leader, now, patience);
@@ -177,7 +183,8 @@ impl Shard {
 
     /// Ends long-lived streams, such as watches, for a shutdown.
     pub fn drain(&self) {
-        self.draining.send_replace(true);
+        let was_draining = self.draining.send_replace(true);
+        assert!(!was_draining, "invariant: a shard is asked to drain once");
         self.state.watchers.borrow_mut().wake_all();
         self.state.v2_watchers.borrow_mut().wake_all();
     }
@@ -192,8 +199,11 @@ impl Shard {
             self.request(ShardRequest::Leases(requests));
         }
         let now = Instant::now();
-        let requests = std::iter::from_fn(|| self.batches.borrow_mut().next_request(now));
-        requests.for_each(|request| self.request(request));
+        loop {
+            // The borrow must end before the request is sent.
+            let Some(request) = self.batches.borrow_mut().next_request(now) else { break };
+            self.request(request);
+        }
     }
 
     /// During a migration, resumes the waiting linearizable reads once this member has applied all that etcd has.
@@ -205,7 +215,9 @@ impl Shard {
         let shard = Rc::clone(self);
         self.spawn(async move {
             let outcome = v3::migration::catch_up(&shard).await;
-            reads.into_iter().for_each(|read| v3::resume(&shard, read, outcome));
+            for read in reads {
+                v3::resume(&shard, read, outcome);
+            }
         });
     }
 
@@ -213,17 +225,21 @@ impl Shard {
         match response {
             Response::Applied { key, outcomes, view, stages, slow } => {
                 let requests = outcomes.len();
-                let observers = self.shared.observers.as_ref();
-                let is_traced = observers.is_some_and(|observers| observers.tracer.is_some());
-                let traced = stages.filter(|_| is_traced);
-                let published = self.shared.published.load();
-                let waiters = self.settle(key).into_iter().zip(outcomes).enumerate();
-                for (place, (waiter, outcome)) in waiters {
+                let is_traced = self.shared.monitors.has_tracer();
+                let published = self.shared.publication.load();
+                assert!(
+                    published.view.applied() >= view.applied(),
+                    "invariant: an entry is published before its responses"
+                );
+                let waiters = self.settle(key);
+                // Not in release builds: the outcomes are those of the entry that the leader has sent.
+                debug_assert_eq!(waiters.len(), requests, "invariant: an outcome for each request");
+                for (place, (waiter, outcome)) in waiters.into_iter().zip(outcomes).enumerate() {
                     if let Some(mut waiter) = waiter {
-                        if let Some(stages) = &traced {
+                        if is_traced && let Some(stages) = &stages {
                             waiter.written(&api_stages(stages), stages.published);
                         }
-                        let answer = || waiter.answer(self, (&published, &view), outcome);
+                        let answer = || waiter.answer(self, &published, &view, outcome);
                         let details = || slow.as_ref().map(|entry| details_of(entry, place));
                         self.state.slow_calls.answer(answer, || details().unwrap_or_default());
                     }
@@ -245,8 +261,10 @@ impl Shard {
             }
             Response::Leases(responses) => self.leases.settle(responses),
             Response::LeaderMoved { key, outcome } => {
+                let caller = self.transfers.borrow_mut().try_remove(key);
+                let caller = caller.expect("invariant: a transfer of leadership has one response");
                 // Ignore a failed send: the client that requested the leadership transfer has disconnected.
-                self.transfers.borrow_mut().remove(key).send(outcome).ok();
+                caller.send(outcome).ok();
             }
         }
     }
@@ -266,7 +284,7 @@ impl Shard {
             self.shared.memory.count_refused();
             return waiter.fail(Unavailable::TooManyRequests);
         }
-        batches.add_write(Instant::now, (bytes, waiter), append);
+        batches.add_write(Instant::now, bytes, waiter, append);
         self.flush.set();
     }
 
@@ -279,7 +297,7 @@ impl Shard {
     }
 
     fn watching(&self) -> &Watching {
-        self.shared.watching.get(self.id).expect("invariant: every shard has a place there")
+        self.shared.shards.watching.get(self.id).expect("invariant: every shard has a place there")
     }
 
     /// Fails the requests that have timed out. A write that has timed out may still be applied.
@@ -287,7 +305,7 @@ impl Shard {
         let limits = &self.shared.limits;
         let is_overdue = |timeout| move |at: Instant| now.duration_since(at) > timeout;
         // The clients of a member that cannot keep up should try another one soon. Renewals of leases need no disk here.
-        let timeout = match self.shared.published.load().sheds_clients {
+        let timeout = match self.shared.publication.load().sheds_clients {
             true => limits.election_timeout / 2,
             false => limits.request_timeout(),
         };
@@ -310,17 +328,17 @@ fn state(shard: usize, shared: &Shared) -> ShardState {
         scrubs: Arc::clone(&shared.metrics.scrubs),
         identity: shared.identity,
         limits: shared.limits,
-        started: shared.started,
-        origins: shared.origins.clone(),
+        started: shared.startup.time,
+        origins: shared.access.origins.clone(),
         migration: Arc::clone(&shared.migration),
-        authenticator: Authenticator::new(Arc::clone(&shared.tokens), shared.bcrypt_cost),
-        sampler: shared.busiest.as_ref().map(|busiest| busiest.sampler(shard)),
-        slow_calls: Rc::new(SlowCalls::new(Arc::clone(&shared.slow))),
+        authenticator: shared.access.authenticator(),
+        sampler: shared.console.busiest.as_ref().map(|busiest| busiest.sampler(shard)),
+        slow_calls: Rc::new(SlowCalls::new(Arc::clone(&shared.monitors.slow))),
         large_responses: Cell::new(0),
         watchers: RefCell::new(hub),
         v2_watchers: RefCell::default(),
         v2_logins: v2::logins::Logins::with_cost(urd_config::auth::BCRYPT_COST_DEFAULT),
-        v2_tally: Arc::clone(&shared.v2_tally),
+        v2_tally: Arc::clone(&shared.monitors.v2_tally),
         turns: Turns::new(Arc::clone(&shared.memory)),
     }
 }
@@ -339,7 +357,7 @@ fn api_stages(stages: &member::stages::Stages) -> Stages {
 impl Service for Shard {
     fn call(self: &Rc<Self>, call: Call) {
         let Some(call) = v3::cost::admit(&**self, call) else { return };
-        let call = match &self.shared.observers {
+        let call = match &self.shared.monitors.observers {
             Some(observers) => observers.observe(call),
             None => call,
         };
@@ -352,7 +370,7 @@ impl Service for Shard {
         client: &Rc<urd_rpc::Client>,
         mut request: ::http::Request<Bytes>,
     ) -> ::http::Response<Body> {
-        let audit = self.shared.observers.as_ref().and_then(|observers| observers.audit.as_ref());
+        let audit = self.shared.monitors.audit_log();
         let entry = audit.and_then(|audit| audit::requests::begin(audit, client, &mut request));
         let response = http::serve(self, scope, client, request).await;
         if let Some(entry) = entry {
@@ -362,12 +380,15 @@ impl Service for Shard {
     }
 
     fn allowed_hosts(&self) -> &[String] {
-        &self.shared.allowed_hosts
+        &self.shared.access.allowed_hosts
     }
 
     fn gateway(&self) -> Option<gateway::Settings<'_>> {
-        self.shared.limits.gateway.then(|| gateway::Settings {
-            origins: &self.shared.origins,
+        if !self.shared.limits.gateway {
+            return None;
+        }
+        Some(gateway::Settings {
+            origins: &self.shared.access.origins,
             is_auth_enabled: self.is_auth_enabled(),
         })
     }

@@ -27,7 +27,8 @@ impl Waiter {
     pub(super) fn answer<N: Tasks>(
         self,
         shard: &Rc<N>,
-        (published, view): (&Published, &View),
+        published: &Published,
+        view: &View,
         outcome: Outcome,
     ) {
         match (self, outcome) {
@@ -35,7 +36,7 @@ impl Waiter {
                 v3::answers::answer(&**shard, published, reply, outcome)
             }
             (Self::Write(reply), outcome) => {
-                v3::txn::answer_write(shard, (published, view), reply, outcome)
+                v3::txn::answer_write(shard, published, view, reply, outcome)
             }
             // The outcome is dropped if the client has disconnected.
             (Self::V2(waiting), Ok(Response::V2(outcome))) => drop(waiting.send(Ok(*outcome))),

@@ -8,28 +8,29 @@
 //! there. They [found](urd_member::admission) their cluster at their first start. An initial member without these data gets a
 //! snapshot from the others.
 
+pub(crate) mod error;
+
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use futures_lite::future::block_on;
 use raft::eraftpb::{Entry, HardState};
-use thiserror::Error;
+use urd_base::ids::Index;
 use urd_base::limits;
 use urd_base::random;
 use urd_config::{MEMBER, log_dir, snap_dir, state_dir, tree_dir};
 use urd_engine::Engine;
 use urd_member::raft::entry;
+use urd_store::Store;
 use urd_store::storage;
-use urd_store::tree::Format;
-use urd_store::{Fault, Store};
 use urd_wal::disk::plain::PlainDisk;
 
+pub use self::error::Error;
 use super::{bootstrap, contents};
 use crate::admission::disk_file;
 use crate::data_dir::{
-    self, CHECKPOINT_FILE, DataDir, DataDirError, StoredIdentity, etcd_paths, io_error, listed,
-    log_move, log_owner, sync,
+    self, CHECKPOINT_FILE, DataDir, StoredIdentity, etcd_paths, io_error, log_move, log_owner, sync,
 };
 
 /// The directories and the identity of a new member.
@@ -41,25 +42,6 @@ pub struct Target {
     pub wal_dir: Option<PathBuf>,
     /// The ids of the cluster and the member, and the members that the cluster begins with.
     pub identity: StoredIdentity,
-}
-
-/// Why a data directory could not be built. The incomplete files are removed.
-#[derive(Debug, Error)]
-pub enum Error {
-    #[error(transparent)]
-    DataDir(#[from] DataDirError),
-    #[error(
-        "{} is not empty ({}): choose a directory that does not exist yet, or is empty",
-        directory.display(),
-        listed(names)
-    )]
-    NotEmpty { directory: PathBuf, names: Vec<String> },
-    #[error(transparent)]
-    Checkpoint(#[from] storage::Failure),
-    #[error(transparent)]
-    Store(#[from] Fault),
-    #[error("{}: write the log: {reason}", directory.display())]
-    Log { directory: PathBuf, reason: String },
 }
 
 /// Checks that `data_dir` and `wal_dir` are empty or absent, so that a caller can fail before long work.
@@ -183,7 +165,7 @@ impl NewMember {
         data_dir::make_private(&built_log)?;
         log_move::set_aside(&built_log)?;
         log_owner::renew(&self.lock.state_dir(), &built_log, &self.target.data_dir)?;
-        let written = block_on(self.write(store, (hard_state, entries), &built_log))
+        let written = block_on(self.write(store, hard_state, entries, &built_log))
             .and_then(|()| self.install());
         if written.is_err() && !data_dir::has_member(&state_dir(&self.target.data_dir)) {
             log_move::discard(&built_log);
@@ -209,7 +191,7 @@ impl NewMember {
         self.building.starts_with(&self.target.data_dir)
     }
 
-    /// Writes a checkpoint of `store`; `None` removes the store's files. Returns whether the data need a format above `V1`, which
+    /// Writes a checkpoint of `store`; `None` removes the store's files. Returns whether the data have records that
     /// Urd's first release cannot read.
     async fn write_checkpoint(&self, store: Option<Store>) -> Result<bool, Error> {
         let disk = self.disk()?;
@@ -219,16 +201,17 @@ impl NewMember {
             return Ok(false);
         };
         store.write_checkpoint(&disk).await?;
-        Ok(store.view().tree_format() > Format::V1)
+        Ok(!store.view().fits_first_release())
     }
 
     async fn write(
         &self,
         store: Option<Store>,
-        (hard_state, entries): (&HardState, &[Entry]),
+        hard_state: &HardState,
+        entries: &[Entry],
         log_directory: &Path,
     ) -> Result<(), Error> {
-        let applied = store.as_ref().map_or(0, |store| store.applied().0);
+        let applied = store.as_ref().map_or(Index(0), Store::applied);
         let is_for_newer = self.write_checkpoint(store).await?;
         write_log(log_directory, applied, hard_state, entries).await.map_err(|reason| {
             let directory = log_directory.to_owned();
@@ -279,7 +262,7 @@ impl Drop for NewMember {
 /// Writes a log that continues after the entry `applied`.
 async fn write_log(
     directory: &Path,
-    applied: u64,
+    applied: Index,
     hard_state: &HardState,
     entries: &[Entry],
 ) -> Result<(), String> {
@@ -290,16 +273,17 @@ async fn write_log(
     let heads: Vec<Vec<u8>> = entries.iter().map(entry::encode_head).collect();
     let payloads: Vec<_> =
         entries.iter().zip(&heads).map(|(it, head)| [&head[..], &it.data]).collect();
-    entry::write_log((disk, options), applied, hard_state, &payloads).await
+    entry::write_log(disk, options, applied, hard_state, &payloads).await
 }
 
 #[cfg(test)]
 mod tests {
     use urd_base::identity::InitialMember;
-    use urd_base::ids::{Index, MemberId};
+    use urd_base::ids::MemberId;
     use urd_wal::disk::read_only::ReadOnlyDisk;
 
     use super::*;
+    use crate::data_dir::DataDirError;
 
     fn target(data_dir: &Path) -> Target {
         let peer_urls = vec!["http://127.0.0.1:2380".to_owned()];

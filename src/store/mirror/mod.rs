@@ -24,11 +24,13 @@
 mod apply;
 mod hold;
 mod source;
+mod staging;
 
 use prost::Message;
 use urd_engine::Reader;
 use urd_proto::authpb;
 
+pub(crate) use self::apply::Migrator;
 pub use self::hold::{Hold, Release};
 pub use self::source::Source;
 use urd_base::ids::Revision;
@@ -408,5 +410,5 @@ pub(super) fn read(reader: &Reader) -> Result<Option<Mirror>, prost::DecodeError
 /// Converts a number from a migration step to a revision. `None` if it is negative or above `NUMBER_MAX`.
 fn revision(number: i64) -> Option<Revision> {
     let is_valid = u64::try_from(number).is_ok_and(|number| number <= urd_base::limits::NUMBER_MAX);
-    is_valid.then_some(Revision(number))
+    if is_valid { Some(Revision(number)) } else { None }
 }

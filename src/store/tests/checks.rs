@@ -4,10 +4,12 @@ use urd_base::ids::{LeaseId, Revision};
 use urd_engine::Engine;
 
 use crate::change_id::ChangeId;
+use crate::compactions::Compactions;
 use crate::meta::Meta;
 use crate::mvcc::append;
 use crate::record::Record;
-use crate::view::{Parts, State, View};
+use crate::state::State;
+use crate::view::{Parts, View};
 use crate::{Fault, Store, Value, check, keys};
 
 /// A store with one key: created in revision 2, changed in 3, deleted in 4 and created again in 5.
@@ -35,20 +37,19 @@ impl Bench {
     fn put(&mut self, main: i64, created: i64, version: i64, lease: i64) {
         let create_revision = Revision(created);
         let value = Value::plain(b"");
-        self.append(main, Some(&Record { create_revision, version, lease, value }));
+        self.append(main, Some(&Record { create_revision, version, lease: LeaseId(lease), value }));
     }
 
     fn append(&mut self, main: i64, record: Option<&Record<'_>>) {
-        let place = (self.engine.place(b"a").0, at(main));
-        append(&mut self.engine, place, b"a", record, &mut Vec::new());
+        let (place, _) = self.engine.place(b"a");
+        append(&mut self.engine, place, at(main), b"a", record, &mut Vec::new());
     }
 
     fn view(&mut self) -> View {
         View::new(Parts {
             snapshot: self.engine.publish(),
             state: State { meta: self.meta, ..State::default() },
-            started_compaction: self.meta.finished_compaction,
-            compaction: None,
+            compactions: Compactions { started: self.meta.finished_compaction, last: None },
         })
     }
 

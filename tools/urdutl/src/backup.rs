@@ -10,7 +10,7 @@ use futures_lite::future::block_on;
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::{self, export};
 use urd_store::Store;
-use urd_store::{storage, tree};
+use urd_store::storage::{self, CheckpointFile};
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
 use crate::failure::{Failure, complain};
@@ -27,7 +27,7 @@ pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure>
     let data_dir = directory.join("../..");
     let is_of_member = file.is_symlink() && file.ends_with("db") && is_beside_member(directory);
     let directories = Directories { data_dir, wal_dir: None };
-    let member = is_of_member.then(|| Member::open(&directories)).transpose()?;
+    let member = if is_of_member { Some(Member::open(&directories)?) } else { None };
     let has_log = |member: &Member| member.log_dir.read_dir().is_ok_and(|it| it.count() > 0);
     let mut store = match member.as_ref() {
         Some(member) if has_log(member) => member.replayed()?,
@@ -35,12 +35,12 @@ pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure>
         None => {
             let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             let disk = ReadOnlyDisk::new(directory);
-            match block_on(tree::open(&disk, name, &mut Vec::new())) {
-                Ok(Some(tree)) => {
-                    without_log(file, Store::open(storage::in_memory(tree)?)?, accepts_loss)?
+            match block_on(storage::read_checkpoint_file(&disk, name))? {
+                CheckpointFile::Whole(engine) => {
+                    without_log(file, Store::open(*engine)?, accepts_loss)?
                 }
-                Err(storage::Failure::Newer { .. }) => return Err(only_a_list(file)),
-                _ => return Err(failure(file, error)),
+                CheckpointFile::List => return Err(only_a_list(file)),
+                CheckpointFile::Unknown => return Err(failure(file, error)),
             }
         }
     };

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use futures_lite::future::block_on;
-use urd_base::ids::MemberId;
+use urd_base::ids::{Index, MemberId};
 use urd_engine::Engine;
 use urd_member::raft::replay;
 use urd_server::admission::disk_file;
@@ -75,7 +75,9 @@ impl Member {
     pub(crate) fn checkpoint(&self) -> Result<Engine, Failure> {
         let mut warnings = Vec::new();
         let engine = block_on(storage::read(&ReadOnlyDisk::new(&self.tree_dir), &mut warnings));
-        warnings.iter().for_each(|warning| warn(warning));
+        for warning in &warnings {
+            warn(warning);
+        }
         Ok(engine?)
     }
 
@@ -108,7 +110,9 @@ impl Member {
             Err(OpenError::LostEnd(lost)) => return Err(log_end::lost(&self.path, lost).into()),
             opened => opened?,
         };
-        log.warnings().iter().for_each(|warning| warn(warning));
+        for warning in log.warnings() {
+            warn(warning);
+        }
         Ok(log)
     }
 
@@ -171,7 +175,7 @@ pub(crate) fn replay(
     }
     let hard_state = replay::hard_state(&entries, log.hard_state(), store)?;
     let own = identity.map_or(MemberId(0), |identity| MemberId(identity.member_id));
-    Ok(replay::replay_all(&entries, hard_state.commit, own, store)?)
+    Ok(replay::replay_all(&entries, Index(hard_state.commit), own, store)?)
 }
 
 fn warn(text: &str) {

@@ -18,7 +18,7 @@ use super::events::{EncodedEvents, Events};
 use super::groups::{Groups, Member};
 use super::hub::Hub;
 use super::sizes::STEP_BYTES;
-use super::stream::Progress;
+use super::stream::{Progress, State};
 
 /// Bytes of events that each watcher group may buffer even after the limit for all groups together is reached. Otherwise, at a
 /// large revision, even single-key watchers would become unsynced, and each would scan the revision again.
@@ -120,7 +120,8 @@ impl Hub {
         let mut last = begin;
         let end = view.revision().next();
         let stop = walk_changes(view, Position::first_of(begin), end, |change| {
-            if work >= if change.revision() == last { STEP_BYTES } else { sizes.read } {
+            let work_max = if change.revision() == last { STEP_BYTES } else { sizes.read };
+            if work >= work_max {
                 return ControlFlow::Break(());
             }
             last = change.revision();
@@ -136,6 +137,7 @@ impl Hub {
             self.next = stop.map_or(end, Position::revision);
             delivery.groups = self.take_events(reading);
         }
+        debug_assert!(self.next > begin, "invariant: the hub reads each revision once, in order");
         self.delivery = Some(delivery);
         self.end_waits();
     }
@@ -160,7 +162,10 @@ impl Hub {
     fn take_events(&mut self, reading: Reading) -> VecDeque<(u32, Option<EncodedEvents>)> {
         let events = |key: u32| {
             let events = self.groups.get_mut(key)?.events.take()?;
-            Some((key, (!events.has_overflowed).then(|| events.encoded(&self.memory))))
+            if events.has_overflowed {
+                return Some((key, None));
+            }
+            Some((key, Some(events.encoded(&self.memory))))
         };
         reading.changed.into_iter().filter_map(events).collect()
     }
@@ -213,7 +218,7 @@ impl Hub {
     /// watchers catch up from the history instead, from revision `begin`.
     fn queue(&mut self, members: &[Member], events: Option<&EncodedEvents>, begin: Revision) {
         let Some(first) = members.first() else { return };
-        let events = events.filter(|_| !self.is_full(first.stream));
+        let events = if self.is_full(first.stream) { None } else { events };
         let revision = Revision(self.next.0 - 1);
         let stream = &mut self.streams[first.stream];
         let is_long = events.is_some_and(|events| events.len_bytes() >= self.fragment_bytes);
@@ -221,6 +226,11 @@ impl Hub {
         let mut in_parts = Vec::new();
         for member in members {
             let Some(watcher) = stream.watchers.get_mut(&member.id) else { continue };
+            debug_assert_eq!(
+                watcher.state,
+                State::Synced,
+                "invariant: only synced watchers get new events"
+            );
             if watcher.next > begin {
                 // Skip a watcher that became synced after these events were read: it expects only later revisions.
                 continue;

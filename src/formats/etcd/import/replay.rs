@@ -73,7 +73,9 @@ impl<'a> Replay<'a> {
         let before = Position { index: self.begin, term: self.log.state.term };
         let last = entries.last().map_or(before, |it| Position { index: it.index, term: it.term });
         let mut import = self.load(store, now, None)?;
-        entries.into_iter().try_for_each(|entry| import.apply(entry))?;
+        for entry in entries {
+            import.apply(entry)?;
+        }
         import.store.publish();
         Ok(Report { members: import.decoder.members.members, entries: import.entries, last })
     }
@@ -94,16 +96,17 @@ impl<'a> Replay<'a> {
             entries.iter().rposition(|it| it.index <= state.commit && !it.data.is_empty());
         let (committed, tail) = entries.split_at(applied.map_or(0, |at| at + 1));
         let index = committed.last().map_or(self.begin, |entry| entry.index);
-        let term = self.log.term(index).or((index == 0).then_some(0));
-        let term = term.ok_or_else(|| Error::Entry { index, reason: MISSING.to_owned() })?;
+        let term = self.term_at(index)?;
         let mut import = self.load(store, now, Some(resumption))?;
-        committed.iter().try_for_each(|entry| import.apply(entry))?;
+        for entry in committed {
+            import.apply(entry)?;
+        }
 
         let Members { members, removed } = &import.decoder.members;
         let removed = removed.iter().filter(|id| !members.contains_key(id));
         let removed: Vec<_> = removed.map(|id| MemberId(*id)).collect();
         let members: Vec<_> = members.values().map(record).collect();
-        import.store.continue_cluster(&members, &removed, (Index(index), Term(term)));
+        import.store.continue_cluster(&members, &removed, Index(index), Term(term));
 
         let tail = tail.iter().map(|entry| {
             let batch = import.decode(entry)?.into_batch(entry.index - 1);
@@ -116,8 +119,7 @@ impl<'a> Replay<'a> {
     pub(super) fn end(&self) -> Result<(HardState, Position), Error> {
         let commit = self.log.state.commit.max(self.consistent_index).max(self.begin);
         let invalid = |index, reason: &str| Error::Entry { index, reason: reason.to_owned() };
-        let term = self.log.term(commit).or((commit == 0).then_some(0));
-        let term = term.ok_or_else(|| invalid(commit, MISSING))?;
+        let term = self.term_at(commit)?;
         let mut last = Position { index: commit, term };
         for entry in self.entries()?.into_iter().filter(|entry| entry.index > commit) {
             if entry.term < last.term {
@@ -132,6 +134,15 @@ impl<'a> Replay<'a> {
             return Err(invalid(last.index, "index or term out of range"));
         }
         Ok((HardState { term, vote, commit }, last))
+    }
+
+    /// The term of the entry `index`. Index 0, which is before the log, has term 0.
+    fn term_at(&self, index: u64) -> Result<u64, Error> {
+        match self.log.term(index) {
+            Some(term) => Ok(term),
+            None if index == 0 => Ok(0),
+            None => Err(Error::Entry { index, reason: MISSING.to_owned() }),
+        }
     }
 
     fn entries(&self) -> Result<Vec<&'a Entry>, Error> {
@@ -163,7 +174,7 @@ impl<'a> Replay<'a> {
         let mut import = Import { store, decoder, entries: 0 };
         match snapshot {
             Some(snapshot) => import.v2(&snapshot.data).map_err(Error::V2)?,
-            None if has_v2 => drop(import.store.begin_v2(0, Counts::default())),
+            None if has_v2 => drop(import.store.v2_importer().begin(0, Counts::default())),
             None => {}
         }
         for member in known_members {
@@ -185,12 +196,12 @@ impl Import<'_> {
         let Contents { index, events, counts, root } = Contents::read(json)?;
         if self.decoder.has_v2 {
             let before = index.saturating_sub(events.len() as u64);
-            if !self.store.begin_v2(before, counts) {
+            if !self.store.v2_importer().begin(before, counts) {
                 return Err(Malformed::new(format!("its index is {index}")));
             }
             for event in events {
                 let (event, refresh) = event.map_or((None, false), |(event, it)| (Some(event), it));
-                self.store.add_v2_event(event, refresh);
+                self.store.v2_importer().add_event(event, refresh);
             }
         }
         root.read("/", &mut |node| self.node(node))
@@ -201,7 +212,7 @@ impl Import<'_> {
             Some(Space::Store(path)) if path.is_root() || !self.decoder.has_v2 => Ok(()),
             Some(Space::Store(path)) => {
                 let key = path.as_str().to_owned();
-                if self.store.put_v2_node(&Node { key, ..node }) {
+                if self.store.v2_importer().put_node(&Node { key, ..node }) {
                     return Ok(());
                 }
                 Err(Malformed::new(format!(
@@ -224,8 +235,8 @@ impl Import<'_> {
     fn apply(&mut self, entry: &Entry) -> Result<(), Error> {
         let effect = self.decode(entry)?;
         match &effect.command {
-            Some(Command::V2(request)) => drop(self.store.change_v2(request)),
-            Some(Command::V2Expiry(expiry)) => self.store.expire_v2(expiry),
+            Some(Command::V2(request)) => drop(self.store.v2_importer().apply(request)),
+            Some(Command::V2Expiry(expiry)) => self.store.v2_importer().expire(expiry),
             None
             | Some(
                 Command::MemberAdd(_)
@@ -233,7 +244,11 @@ impl Import<'_> {
                 | Command::MemberPromote(_)
                 | Command::MemberUpdate(_)
                 | Command::MemberPublish(_),
-            ) => (0..effect.v2_changes).for_each(|_| self.store.add_v2_event(None, false)),
+            ) => {
+                for _ in 0..effect.v2_changes {
+                    self.store.v2_importer().add_event(None, false);
+                }
+            }
             Some(_) => {
                 let applied = self.store.applied();
                 let batch = Batch::decode(effect.into_batch(applied.0)).map_err(|error| {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Buf, Bytes};
 use prost::Message;
+use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use urd_proto::mvccpb::{Event, KeyValue};
@@ -138,11 +139,13 @@ fn seen(hub: &mut Hub, stream: usize) -> Vec<i64> {
 fn fragments_of_the_cluster_are_joined_and_divided_as_each_client_wants() {
     let mut hub = Hub::default();
     let mut cluster = Cluster { revision: 7, ..Cluster::default() };
-    let [whole, divided] = [false, true].map(|fragment| {
+    let mut watch = |fragment| {
         let stream = hub.open(Identity::Guest, false).0;
         hub.create(stream, &WatchCreateRequest { fragment, ..request(0) });
         stream
-    });
+    };
+    let whole = watch(false);
+    let divided = watch(true);
     cluster.settle(&mut hub);
     let fragment = |cluster: &Cluster, fragment| {
         let watch_id = cluster.id_next;
@@ -182,7 +185,7 @@ fn watchers_of_the_same_keys_share_a_watch() {
     let past = hub.open(Identity::Guest, false).0;
     let now = hub.open(Identity::Guest, false).0;
     hub.create(past, &request(8));
-    hub.raise_revision(9);
+    hub.raise_revision(Revision(9));
     hub.create(now, &request(0));
     cluster.put();
     cluster.put();

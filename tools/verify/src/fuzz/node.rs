@@ -27,6 +27,7 @@ use urd_base::identity::Identity;
 use urd_base::ids::{ClusterId, LeaseId, MemberId, Term};
 use urd_base::limits;
 use urd_base::traffic::PeerTraffic;
+use urd_member::defragmentation::DefragmentationStatus;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_member::published::Published;
 use urd_rpc::cors::Origins;
@@ -303,7 +304,7 @@ impl Log for Member {
         let outcome = outcome.expect("a request has one outcome");
         let published = self.published();
         let own = self.own.upgrade().expect("the member is in an Rc");
-        v3::txn::answer_write(&own, (&published, &published.view), reply, outcome);
+        v3::txn::answer_write(&own, &published, &published.view, reply, outcome);
     }
 
     fn propose_v2(&self, request: store::v2::V2Request) -> oneshot::Receiver<V2Response> {
@@ -365,11 +366,11 @@ impl Upkeep for Member {
         1
     }
 
-    fn defragmented(&self, _: u64) -> Option<bool> {
-        Some(true)
+    fn defragmentation_status(&self, _: u64) -> DefragmentationStatus {
+        DefragmentationStatus::Done
     }
 
-    fn compaction_hash(&self, _: i64) -> Option<HashKv> {
+    fn compaction_hash(&self, _: urd_base::ids::Revision) -> Option<HashKv> {
         None
     }
 

@@ -139,7 +139,8 @@ impl Shards {
     ) {
         self.shards[nth].batches.add_write(
             || self.now,
-            (0, owner),
+            0,
+            owner,
             |batch| {
                 if let Some(caller) = &caller {
                     batch.append_caller(caller);

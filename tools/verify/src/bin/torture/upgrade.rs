@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use urd_runtime::Timer;
+use urd_tools::member::name;
 
-use crate::cluster::{Cluster, SETTLE_TIMEOUT, name};
+use crate::cluster::{Cluster, SETTLE_TIMEOUT};
 use crate::record::Record;
 
 /// Time with load after each replacement. Requests that were sent before its end belong to it.
@@ -39,13 +40,13 @@ pub(crate) async fn run(
     let mut total = Total::default();
     let mut before = None;
     for nth in order {
-        replace(cluster, record, nth, ("the newer", new), &mut total).await?;
+        replace(cluster, record, nth, "the newer", new, &mut total).await?;
         if let Some(before) = before.replace(nth) {
-            replace(cluster, record, before, (OLDER, old), &mut total).await?;
+            replace(cluster, record, before, OLDER, old, &mut total).await?;
         }
     }
     if let Some(last) = before {
-        replace(cluster, record, last, (OLDER, old), &mut total).await?;
+        replace(cluster, record, last, OLDER, old, &mut total).await?;
     }
     let waited = total.longest_wait.as_secs_f64() * 1e3;
     println!("{} failed requests, the longest wait took {waited:.0} ms", total.failed);
@@ -57,7 +58,8 @@ async fn replace(
     cluster: &mut Cluster,
     record: &Arc<Record>,
     nth: usize,
-    (release, program): (&str, &Path),
+    release: &str,
+    program: &Path,
     total: &mut Total,
 ) -> Result<(), String> {
     let role = if cluster.leader().await == Some(nth) { "leader" } else { "follower" };

@@ -9,11 +9,12 @@ use bytes::Bytes;
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_proto::mvccpb::Event;
 use urd_runtime::Timer;
+use urd_tools::member::name;
 use urd_verify::checkers::history::{Answer, ClientRequest, Operation, Response, Timeline};
 use urd_verify::checkers::watching::Truth;
 use urd_verify::checkers::{Violation, leases as lease_checker, linearizability, watching};
 
-use crate::cluster::{Cluster, POLL_INTERVAL, SETTLE_TIMEOUT, name};
+use crate::cluster::{Cluster, POLL_INTERVAL, SETTLE_TIMEOUT};
 use crate::leases;
 use crate::line::Line;
 use crate::record::{Collected, Record};
@@ -194,5 +195,7 @@ fn shorten(operation: &mut Operation) {
 }
 
 fn shorten_event(event: &mut Event) {
-    event.kv.iter_mut().chain(&mut event.prev_kv).for_each(|kv| kv.value.truncate(SHOWN_BYTES));
+    for kv in event.kv.iter_mut().chain(&mut event.prev_kv) {
+        kv.value.truncate(SHOWN_BYTES);
+    }
 }
