@@ -17,7 +17,6 @@ pub const WIDE_STRUCTS: &[(&str, &str)] = &[
     ("src/config/lib.rs", "Config"), // a field for each flag
     ("src/formats/etcd/import/request.rs", "Internal"), // a message of etcd
     ("src/api/member_report.rs", "MemberReport"), // a message between members
-    ("src/server/shard/shared.rs", "Shared"), // everything that the shards of a member share
     ("src/base/tls.rs", "Settings"), // a field for each flag
     ("tools/common/src/report.rs", "Report"), // a document of results
     ("tools/verify/src/simulator/cluster.rs", "Cluster"), // everything in a simulated cluster
